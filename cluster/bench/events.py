@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import secrets
 import subprocess
 import tempfile
 import time
@@ -30,7 +29,6 @@ from replog.server.local_files import free_ports
 SIZES: Final = (1_000_000, 10_000_000)
 _DATA: Final = bytes(100)
 _IN_FLIGHT: Final = (1, 64, 1024)
-_HANDLER_SECONDS: Final = 0.01
 _STREAMS: Final = 100_000
 
 
@@ -42,7 +40,7 @@ class _System(NamedTuple):
 
 
 @asynccontextmanager
-async def local_log(
+async def _local_log(
     directory: Path, count: int = 3, prefix: tuple[str, ...] = ()
 ) -> AsyncIterator[tuple[LocalCluster, EventLog]]:
     with LocalCluster.create(str(directory), count, process={"app": "events"}) as cluster:
@@ -58,7 +56,7 @@ async def local_log(
 
 @asynccontextmanager
 async def _replog(directory: Path, prefix: tuple[str, ...]) -> AsyncIterator[_System]:
-    async with local_log(directory / "replog", prefix=prefix) as (cluster, log):
+    async with _local_log(directory / "replog", prefix=prefix) as (cluster, log):
 
         async def replay(count: int) -> None:
             async for record in log.read(limit=count):
@@ -125,10 +123,6 @@ async def _count_appends(append: Callable[[], Awaitable[object]], tasks: int, se
     return count, count / (time.monotonic() - began)
 
 
-async def _append_rate(append: Callable[[], Awaitable[object]], tasks: int, seconds: float) -> float:
-    return (await _count_appends(append, tasks, seconds))[1]
-
-
 async def _rates(system: _System, seconds: float) -> list[float]:
     found, (total, _) = [], await _count_appends(system.append, 1, seconds / 4)
     for tasks in _IN_FLIGHT:
@@ -143,7 +137,7 @@ async def _rates(system: _System, seconds: float) -> list[float]:
 async def growth(directory: Path, sizes: Sequence[int], *, has_ids: bool = False) -> Lines:
     """One node, filled round-robin. A start after a kill also replays the unflushed records."""
     yield header("Records", "Peak memory", "Start after a clean stop", "Start after a kill", labels=0)
-    async with local_log(directory / "growth", 1) as (cluster, log):
+    async with _local_log(directory / "growth", 1) as (cluster, log):
         (name,), count = cluster.nodes, 0
         for size in sizes:
             for first in range(count, size, 5000):
@@ -181,60 +175,6 @@ async def rates(directory: Path, *, seconds: float, rounds: int, nats_server: st
         yield row(workload, *map(with_range, figures), *ratios)
 
 
-async def _append_with_id(log: EventLog) -> int:
-    return await log.append("bench", _DATA, id=secrets.token_hex(16))
-
-
-async def _pool_rate(cluster: LocalCluster, log: EventLog, workers: int, seconds: float) -> float:
-    """Each worker has its own client, and commits each record with an output."""
-    name = secrets.token_hex(4)
-    count = round(workers * seconds / _HANDLER_SECONDS) + 100
-    positions = await log.append_batch((f"{name}-{each // 3}", _DATA) for each in range(count))
-
-    async def work() -> float:
-        async with (
-            cluster.client() as client,
-            EventLog(client).consumer(name, prefix=name, start=positions[0], shared=True, idle_timeout=1) as consumer,
-        ):
-            began, done = time.monotonic(), 0
-            async for record in consumer:
-                await asyncio.sleep(_HANDLER_SECONDS)
-                await consumer.commit(record, append=[("output", record.data)])
-                done += 1
-                if time.monotonic() - began >= seconds:
-                    break
-            return done / (time.monotonic() - began)
-
-    return sum(await asyncio.gather(*(work() for _ in range(workers))))
-
-
-async def features(directory: Path, *, seconds: float, rounds: int, sync_ms: float = 0) -> Lines:
-    """The table of what ids cost, and of what more workers gain.
-
-    The ids are random. Each worker has its own client, and commits every record with an output.
-    """
-    yield header("Comparison", "First, records/s", "Second, records/s", "Ratio")
-    async with local_log(directory / "features", prefix=slow_syncs.command_prefix(directory, sync_ms)) as (
-        cluster,
-        log,
-    ):
-        appends = partial(log.append, "bench", _DATA), partial(_append_with_id, log)
-        pairs = {
-            f"Appends without and with ids, {tasks:,} in flight": [
-                partial(_append_rate, each, tasks, seconds) for each in appends
-            ]
-            for tasks in _IN_FLIGHT
-        }
-        pairs["One worker and eight, with a 10 ms handler"] = [
-            partial(_pool_rate, cluster, log, workers, seconds) for workers in (1, 8)
-        ]
-        for label, pair in pairs.items():
-            figures: list[list[float]] = [[], []]
-            for side in alternating(["0", "1"], rounds):
-                figures[int(side)].append(await pair[int(side)]())
-            yield row(label, *map(with_range, figures), f"{median(figures[1]) / median(figures[0]):.2f}")
-
-
 async def _main(directory: Path, arguments: argparse.Namespace) -> None:
     if arguments.seconds:
         async for line in rates(
@@ -243,11 +183,6 @@ async def _main(directory: Path, arguments: argparse.Namespace) -> None:
             rounds=arguments.rounds,
             nats_server=arguments.nats_server,
             sync_ms=arguments.sync_ms,
-        ):
-            print(line, flush=True)
-        print()
-        async for line in features(
-            directory, seconds=arguments.seconds, rounds=arguments.rounds, sync_ms=arguments.sync_ms
         ):
             print(line, flush=True)
     if arguments.sizes:

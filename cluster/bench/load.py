@@ -6,10 +6,8 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from itertools import pairwise, repeat
+from itertools import pairwise
 from typing import Any
-
-from replog.client.futures import set_results
 
 Operation = Callable[[Any], Awaitable[object]]
 
@@ -85,25 +83,3 @@ async def closed_loop(
         p99_ms=ordered[len(ordered) * 99 // 100] * 1e3,
         max_ms=ordered[-1] * 1e3,
     )
-
-
-async def bare_futures(*, in_flight: int, seconds: float) -> LoadResult:
-    """The same load on an operation that does nothing: its future resolves in the next iteration.
-
-    No library that gives each caller a future can be faster on this loop.
-    """
-    loop = asyncio.get_running_loop()
-    waiting: list[asyncio.Future[None]] = []
-
-    def resolve() -> None:
-        set_results(waiting, repeat(None, len(waiting)))
-        waiting.clear()
-
-    def operation(_: None) -> asyncio.Future[None]:
-        if not waiting:
-            loop.call_soon(resolve)
-        future = loop.create_future()
-        waiting.append(future)
-        return future
-
-    return await closed_loop(operation, repeat(None), in_flight=in_flight, seconds=seconds)

@@ -1,4 +1,4 @@
-"""Failover and restart times, beside etcd. Both systems have three nodes and default settings."""
+"""Failover times, beside etcd. Both systems have three nodes and default settings."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from hashlib import blake2s
-from itertools import cycle, product
+from itertools import cycle
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -21,7 +20,6 @@ import grpc
 from google.protobuf.message import Message
 
 from cluster.bench.etcd_cluster import EtcdCluster, etcd_version
-from cluster.bench.processes import cpu_seconds
 from cluster.bench.tables import Lines, header, progress
 from replog.config import MIB, CertificateFiles
 from replog.errors import OperatorError
@@ -43,9 +41,6 @@ holds a request that it has forwarded to a dead leader for seven seconds.
 _SECONDS_MAX: Final = 180.0
 _SETTLE_SECONDS: Final = 0.3
 _WRITES_BEFORE_KILL: Final = 10
-_PUTS_PER_BATCH: Final = 128
-"""etcd's limit for a transaction."""
-_BATCHES_IN_FLIGHT: Final = 16
 _PREFIX: Final = b"k"
 _GRPC: Final = "etcd client"
 
@@ -130,9 +125,6 @@ async def _limited(what: str, work: Awaitable[object]) -> None:
         await asyncio.wait_for(work, _SECONDS_MAX)
     except TimeoutError:
         raise OperatorError(f"{what} did not finish within {_SECONDS_MAX:.0f} s") from None
-
-
-# --- Failover
 
 
 async def failover(where: str, *, times: int, etcd: str, freezes: bool = False) -> Lines:
@@ -229,81 +221,3 @@ async def _kill_leaders(
         await _limited("a failover", kill_once())
         say(f"kill {number} of {times}: " + ", ".join(f"{seconds[-1]:.3f} s" for seconds in pauses.values()))
     return pauses
-
-
-# --- Restart
-
-
-async def restart(where: str, *, keys: int, etcd: str) -> Lines:
-    """The time from starting all nodes, after SIGKILL, until each of them serves all keys again."""
-    theirs = f"etcd {etcd_version(etcd)}"
-    yield header(
-        "System", "Filled with", "Keys", "First write acknowledged", "All nodes serve reads", "CPU per node", labels=2
-    )
-    for engine, fill in product(("memory", "disk"), ("puts", "transactions")):
-        yield f"| replog, {engine} | {fill} " + await _restart_replog(f"{where}/{engine}-{fill}", keys, engine, fill)
-    with EtcdCluster(etcd, Path(where)) as peer:
-        peer.start_all()
-        async with GrpcClient(peer.addresses, None) as client:
-            await _limited("etcd's start", client.until_serving())
-            await _fill(keys, partial(_put_in_transaction, client, await client.leader()))
-            row = await _restart(peer, lambda name: peer.processes[name].pid, client, keys)
-            yield f"| {theirs} | transactions {row}"
-
-
-async def _restart_replog(where: str, keys: int, engine: str, fill: str) -> str:
-    with LocalCluster.create(where, 3, cluster_id="restart", process={"app": "kv", "storage": engine}) as local:
-        local.start_all()
-        await local.wait_serving()
-        async with GrpcClient({name: node.address for name, node in local.nodes.items()}, None) as client:
-            if fill == "puts":
-                async with KeyValueClient(local.client()) as native:
-                    await _fill(keys, native.put_many)
-            else:
-                await _fill(keys, partial(_put_in_transaction, client, await local.wait_leader()))
-            row = await _restart(local, lambda name: local.process(name).pid, client, keys)
-        await local.disconnect()
-        return row
-
-
-async def _fill(keys: int, put_many: Callable[[list[tuple[bytes, bytes]]], Awaitable[object]]) -> None:
-    """Write keys of 32 bytes in random order, with values of 100 bytes."""
-    starts = iter(range(0, keys, _PUTS_PER_BATCH))
-
-    async def put() -> None:
-        for start in starts:
-            numbers = [b"%0100d" % number for number in range(start, min(keys, start + _PUTS_PER_BATCH))]
-            await put_many([(_PREFIX + blake2s(value).hexdigest()[:31].encode(), value) for value in numbers])
-
-    await asyncio.gather(*(put() for _ in range(_BATCHES_IN_FLIGHT)))
-
-
-async def _put_in_transaction(client: GrpcClient, node: str, pairs: list[tuple[bytes, bytes]]) -> None:
-    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key, value=value)) for key, value in pairs]
-    await client.call_with_retries(node, "KV/Txn", pb.TxnRequest(success=puts), pb.TxnResponse)
-
-
-async def _restart(nodes: LocalCluster | EtcdCluster, pid: Callable[[str], int], client: GrpcClient, keys: int) -> str:
-    names = ("n1", "n2", "n3")
-    seconds: dict[str, float] = {}
-
-    async def measure(name: str, work: Awaitable[None]) -> None:
-        await work
-        seconds[name] = time.perf_counter() - began
-
-    await _limited("catching up", client.until_serving())
-    nodes.kill(*names)
-    began = time.perf_counter()
-    nodes.start_all()
-    await _limited("the restart", asyncio.gather(measure("put", client.put()), measure("read", client.until_serving())))
-    cpu = sum(cpu_seconds(pid(name)) for name in names) / len(names)
-    everything = pb.RangeRequest(key=_PREFIX, range_end=_PREFIX + b"\xff", count_only=True)
-    for name in names:
-        found = (
-            await asyncio.wait_for(
-                client.call_with_retries(name, "KV/Range", everything, pb.RangeResponse), _SECONDS_MAX
-            )
-        ).count
-        if found != keys:
-            raise OperatorError(f"{name} has {found:,} of {keys:,} keys after the restart")
-    return f"| {keys:,} | {seconds['put']:.1f} s | {seconds['read']:.1f} s | {cpu:.1f} s |"

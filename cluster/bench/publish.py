@@ -42,16 +42,14 @@ def publish(
     sections: Mapping[str, Section] = SECTIONS,
     command: Sequence[str] = (sys.executable, "-m", "cluster.bench.sections"),
 ) -> list[str]:
-    """Measure the named sections, or else all published ones. Returns those that failed.
+    """Measure the named sections, or else all of them. Returns those that failed.
 
     Raises `OperatorError` before it measures if a tool is missing. If the sections that stay were
     measured on another machine or with other versions, each new one names its own.
     """
     for name in names:
         check_choice("section", name, tuple(sections))
-    published = [name for name, section in sections.items() if section.is_published]
-    pending = {name: sections[name] for name in names or published}
-    replaced = [name for name in pending if name in published]
+    pending = {name: sections[name] for name in names or sections}
     _check_tools(pending, etcd)
     if directory:
         os.makedirs(directory, exist_ok=True)
@@ -59,15 +57,14 @@ def publish(
     origin = ""
     if quick:
         root = _copy_pages(root)
-    elif replaced:
+    else:
         blocks = read_blocks(root / PAGE)
         keeps_figures = any(cells_of(blocks.get(name, "")) for name in sections.keys() - pending.keys())
         if keeps_figures and blocks.get("machine") != description:
             origin, description = _as_sentence(description), blocks.get("machine", "")
 
     # Old figures go first, so that none survives a failure or an interruption.
-    if replaced:
-        write_blocks(root, {"machine": description} | dict.fromkeys(replaced, NOT_MEASURED))
+    write_blocks(root, {"machine": description} | dict.fromkeys(pending, NOT_MEASURED))
     for chart in filter(None, (section.chart for section in pending.values())):
         (root / chart).write_text(picture(Comparison(), "Not measured"), encoding="utf-8")
 
@@ -87,11 +84,9 @@ def publish(
                 failed.append(name)
                 progress(f"== {name}: FAILED: {error}")
                 continue
-        if section.is_published:
-            write_blocks(root, {name: f"{tables.rstrip()}\n\n{origin}"})
+        write_blocks(root, {name: f"{tables.rstrip()}\n\n{origin}"})
         progress(f"== {name}: done in {time.monotonic() - began:.0f} s, with {stolen.share():.0%} steal time")
-    if replaced:
-        progress(f"== wrote {root / PAGE}")
+    progress(f"== wrote {root / PAGE}")
     if failed:
         progress(f"== not measured; repeat with {' '.join(f'--section {name}' for name in failed)}")
     return failed

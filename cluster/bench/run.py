@@ -15,7 +15,7 @@ import resource
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from itertools import cycle
 from typing import Any
@@ -74,8 +74,6 @@ class BenchOptions:
     app: str = "kv"
     batch: int = 1
     operation: str = "write"
-    sessions: bool = True
-    """If False, the leader's commands bypass sessions, to measure their cost."""
 
     def __post_init__(self) -> None:
         check_range("in_flight", self.in_flight, 1, 1_000_000)
@@ -129,8 +127,7 @@ async def run_in_node(node: Node, line: str) -> None:
             await node.propose_many(load_commands(options))  # something to read
         operation, arguments = load_of(options, node)
         persists = _persists(node)
-        with nullcontext() if options.sessions else without_sessions():
-            result = await closed_loop(operation, arguments, in_flight=options.in_flight, seconds=options.seconds)
+        result = await closed_loop(operation, arguments, in_flight=options.in_flight, seconds=options.seconds)
         response = row(options, result)
         response["entries_per_write"] = round(response["operations_all"] / max(1, _persists(node) - persists), 1)
     sys.stdout.write(json.dumps(response) + "\n")

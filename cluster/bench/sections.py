@@ -1,4 +1,4 @@
-"""The benchmarks, with their parameters. A published one fills one block of the benchmarks page.
+"""The benchmarks, with their parameters. Each one fills one block of the benchmarks page.
 
 `publish` runs this module once per section, with the arguments ``NAME DIRECTORY ETCD quick|full``.
 """
@@ -14,37 +14,16 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, TypeVar
 
-from cluster.bench import (
-    beside_etcd,
-    beside_postgres,
-    beside_redis,
-    bytecodes,
-    compare,
-    delays,
-    django_admin,
-    event_costs,
-    events,
-    postgres_cluster,
-    sql,
-    sql_reports,
-)
-from cluster.bench.audit import digest_costs, digest_overhead
-from cluster.bench.backup import backup
-from cluster.bench.backup_growth import WEEK_SECONDS, backup_growth
-from cluster.bench.catch_up import catch_up
+from cluster.bench import beside_etcd, beside_postgres, beside_redis, compare, delays, events, postgres_cluster, sql
 from cluster.bench.connections import PER_NODE, connections
 from cluster.bench.disk_engine import Workload, engines
 from cluster.bench.etcd_cluster import etcd_version
-from cluster.bench.fast_paths import fast_paths
 from cluster.bench.interfaces import interfaces
 from cluster.bench.object_pauses import CASES, object_pauses
 from cluster.bench.outages import failover
 from cluster.bench.pages import CHART, LATENCY_CHART
 from cluster.bench.peers import OPENRAFT, PEERS, Peer
 from cluster.bench.picture import picture
-from cluster.bench.rejections import rejections
-from cluster.bench.restart import restart
-from cluster.bench.restore import restore
 from cluster.bench.rollback import LARGE_ITEMS, rollback
 from cluster.bench.rollout import STATE_BYTES, rollout
 from cluster.bench.rows import Comparison
@@ -102,8 +81,6 @@ class Section:
     needs: Sequence[Check] = ()
     chart: Path | None = None
     """The page's chart, if the section writes a file of that name into its directory."""
-    is_published: bool = True
-    """If false, the section runs only when it is named, and its tables are only printed."""
 
 
 # --- Tools
@@ -126,11 +103,6 @@ def _program(name: str, package: str) -> Check:
 def _disk_engine(_: str) -> None:
     if find_spec("rocksdict") is None:
         raise OperatorError("rocksdict is not installed (replog's extra `disk` has it)")
-
-
-def _django_installed(_: str) -> None:
-    if find_spec("django") is None:
-        raise OperatorError("Django is not installed (replog's extra `django` has it)")
 
 
 def _redis_tools(etcd: str) -> None:
@@ -202,10 +174,6 @@ async def _delays(run: Run) -> Lines:
     yield f"{compare.table(found)}\n\n{compare.BATCHED_NOTE}"
 
 
-async def _bytecodes(run: Run) -> Lines:
-    yield bytecodes.table(run.directory)
-
-
 def _silent_leader(run: Run) -> Lines:
     return failover(run.directory, times=run.pick(40, 1), etcd=run.etcd, freezes=True)
 
@@ -224,24 +192,8 @@ def _connections(run: Run) -> Lines:
     return connections(run.directory, per_node=run.pick([*PER_NODE], [10]), seconds=10 * run.seconds, etcd=run.etcd)
 
 
-def _restart(run: Run) -> Lines:
-    return restart(Path(run.directory), keys=run.pick(1_000_000, 5_000), rounds=1, etcd=run.etcd)
-
-
 async def _sql(run: Run) -> Lines:
     yield await sql.tables(Path(run.directory), seconds=2 * run.seconds, import_mib=run.pick(1024, 4))
-
-
-def _event_features(run: Run) -> Lines:
-    return events.features(Path(run.directory), seconds=0.1 if run.is_quick else 3, rounds=1 if run.is_quick else 3)
-
-
-def _event_costs(run: Run) -> Lines:
-    return event_costs.costs(Path(run.directory), rounds=run.pick(3, 1), count=run.pick(event_costs.RECORDS, 20))
-
-
-async def _sql_reports(run: Run) -> Lines:
-    yield await sql_reports.table(Path(run.directory), seconds=run.pick(8, 0.2))
 
 
 async def _postgres(run: Run) -> Lines:
@@ -252,10 +204,6 @@ async def _postgres(run: Run) -> Lines:
 async def _redis(run: Run) -> Lines:
     requests = run.pick(100_000, 800)
     yield await asyncio.to_thread(beside_redis.table, Path(run.directory), requests=requests, rounds=run.rounds)
-
-
-async def _django(run: Run) -> Lines:
-    yield await django_admin.table(Path(run.directory), pages=run.pick(200, 5))
 
 
 def _events(run: Run, sync_ms: float = 0) -> Lines:
@@ -337,31 +285,6 @@ SECTIONS: Final = {
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
     "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
     "schema-changes": Section(lambda run: schema_changes(run.pick(ORDERS, 200)), 120),
-    "fast-paths": Section(lambda run: fast_paths(run.directory, seconds=1.6 * run.seconds), 55, is_published=False),
-    "bytecodes": Section(_bytecodes, 15, is_published=False),
-    "restart": Section(_restart, 300, [_recent_etcd, _disk_engine], is_published=False),
-    "sql-statements": Section(
-        lambda run: sql.statement_costs(Path(run.directory), runs=run.pick(7, 1)), 20, is_published=False
-    ),
-    "rejections": Section(lambda run: rejections(run.pick(LARGE_ITEMS, 1_000)), 60, is_published=False),
-    "digest-overhead": Section(
-        lambda run: digest_overhead(run.directory, seconds=run.seconds, pairs=run.rounds), 50, is_published=False
-    ),
-    "sql-reports": Section(_sql_reports, 75, is_published=False),
-    "django": Section(_django, 60, [_django_installed], is_published=False),
-    "event-features": Section(_event_features, 90, is_published=False),
-    "event-costs": Section(_event_costs, 240, is_published=False),
-    "catch-up": Section(lambda run: catch_up(run.directory, run.pick([200, 2048], [100])), 600, is_published=False),
-    "backup": Section(lambda run: backup(run.directory, keys=run.keys), 50, is_published=False),
-    "backup-growth": Section(
-        lambda run: backup_growth(
-            run.directory, state_bytes=run.pick(200, 2) * MIB, seconds=run.pick(WEEK_SECONDS, 300)
-        ),
-        600,
-        is_published=False,
-    ),
-    "restore": Section(lambda run: restore(run.directory, files=run.pick(4_096, 20)), 100, is_published=False),
-    "audit": Section(lambda run: digest_costs(run.pick(LARGE_ITEMS, 1_000)), 30, is_published=False),
 }
 
 

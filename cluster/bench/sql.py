@@ -20,35 +20,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.bench.processes import cpu_seconds, rss_bytes
-from cluster.bench.tables import Lines, header
-from replog.cluster_version import NEWEST_VERSION
 from replog.kv import KeyValueClient
 from replog.server.local import LocalCluster
-from replog.sqlite import SQLService, dbapi, protocol
-from replog.sqlite.dbapi.channel import statement_of
+from replog.sqlite import dbapi
 from replog.sqlite.transfer import import_file
 
 _TABLE: Final = "CREATE TABLE t (id INTEGER PRIMARY KEY, value BLOB)"
 _INSERT: Final = "INSERT INTO t (value) VALUES (?)"
-_COSTLY_SCHEMA: Final = (
-    *(f"CREATE TABLE t{number} (id INTEGER PRIMARY KEY, name TEXT NOT NULL, value)" for number in range(99)),
-    "CREATE TABLE events (id INTEGER PRIMARY KEY, at, day)",
-    """WITH RECURSIVE r (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r LIMIT 50000)
-    INSERT INTO events (at) SELECT datetime(1600000000 + 601 * n, 'unixepoch') FROM r""",
-)
-_COSTLY: Final = (
-    "UPDATE events SET day = substr(at, 1, 10)",
-    "UPDATE events SET day = CURRENT_TIMESTAMP",
-    "UPDATE events SET day = date(at)",
-    "UPDATE events SET day = date(at, '+1 month')",
-    "UPDATE events SET day = strftime('%Y-%m', at)",
-    "UPDATE events SET day = unixepoch(at)",
-    "UPDATE events SET day = datetime(at, '+1 hour')",
-    "ALTER TABLE tN ADD COLUMN a",
-    "ALTER TABLE tN RENAME COLUMN a TO b",
-    "ALTER TABLE tN DROP COLUMN b",
-    "ALTER TABLE tN RENAME TO uN",
-)
 _POINT_READ: Final = "SELECT value FROM t WHERE id = ?"
 _BACKFILLED: Final = """
     CREATE TABLE events (id INTEGER PRIMARY KEY, at, day);
@@ -62,7 +40,7 @@ _IN_FLIGHT: Final = (1, 64)
 
 
 @asynccontextmanager
-async def serving_cluster(directory: Path, app: str) -> AsyncIterator[LocalCluster]:
+async def _serving_cluster(directory: Path, app: str) -> AsyncIterator[LocalCluster]:
     with LocalCluster.create(str(directory), process={"app": app}) as cluster:
         cluster.start_all()
         await cluster.wait_serving()
@@ -102,39 +80,6 @@ def _local(directory: Path, seconds: float) -> str:
     with closing(sqlite3.connect(directory / "local.db", isolation_level=None, check_same_thread=False)) as db:
         db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {_TABLE}")
         return _Meter().row("Local `sqlite3` inserts", _in_threads([partial(db.execute, _INSERT, [_VALUE])], seconds))
-
-
-async def statement_costs(directory: Path, *, runs: int) -> Lines:
-    yield header("Statement", "`sqlite3` CPU, ms", "Node CPU, ms", "Ratio")
-    yield await asyncio.to_thread("\n".join, _executions(directory / "executions", runs))
-
-
-def _executions(directory: Path, runs: int) -> Iterator[str]:
-    """The least CPU time of each statement in a state machine and in `sqlite3`, which alternate."""
-    directory.mkdir()
-    with closing(SQLService()) as service, closing(sqlite3.connect(directory / "local.db")) as local:
-        service.open(str(directory))
-        service.set_cluster_version(NEWEST_VERSION)
-        local.executescript("PRAGMA journal_mode = WAL; PRAGMA cache_size = -32768; BEGIN")
-
-        def apply(sql: str) -> None:
-            command = protocol.pack(bytes(16), protocol.RunStatements([statement_of(sql, [[]])]))
-            (result,) = service.apply_batch(1, 1, 0, [command])
-            assert isinstance(result, bytes), result
-
-        def both(sql: str) -> Iterator[float]:
-            for execute in (local.execute, apply):
-                began = time.process_time()
-                execute(sql)
-                yield time.process_time() - began
-
-        for sql in _COSTLY_SCHEMA:
-            local.execute(sql)
-            apply(sql)
-        for sql in _COSTLY:
-            samples = [[*both(sql.replace(" tN", f" t{run}").replace(" uN", f" u{run}"))] for run in range(runs)]
-            plain, own = map(min, zip(*samples, strict=True))
-            yield f"| `{sql}` | {plain * 1e3:.1f} | {own * 1e3:.1f} | {own / plain:.1f} |"
 
 
 async def _puts(cluster: LocalCluster, seconds: float) -> AsyncIterator[str]:
@@ -241,15 +186,15 @@ async def tables(directory: Path, seconds: float = 3, import_mib: int = 1024) ->
     if seconds:
         lines += ["| Workload | Per second | Client CPU each, µs | CPU of all nodes each, µs |", "|---|--:|--:|--:|"]
         lines.append(_local(directory, seconds))
-        async with serving_cluster(directory / "kv", "kv") as cluster:
+        async with _serving_cluster(directory / "kv", "kv") as cluster:
             lines += [row async for row in _puts(cluster, seconds)]
-        async with serving_cluster(directory / "sql", "sql") as cluster:
+        async with _serving_cluster(directory / "sql", "sql") as cluster:
             await asyncio.to_thread(lines.extend, _inserts(cluster, seconds))
             await asyncio.to_thread(lines.extend, _read_transactions(cluster, seconds))
             await asyncio.to_thread(lines.extend, _backfills(directory, cluster, int(seconds * 200_000)))
     if import_mib:
         lines += ["", "| Import | Time | Peak memory added to a node |", "|---|--:|--:|"]
-        async with serving_cluster(directory / "import", "sql") as cluster:
+        async with _serving_cluster(directory / "import", "sql") as cluster:
             lines.append(await _import(cluster, directory / "source.db", import_mib))
     return "\n".join(lines).strip()
 

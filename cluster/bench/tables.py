@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from math import isqrt
+from collections.abc import AsyncIterator, Iterator, Sequence
 from statistics import median
 from typing import TypeVar
 
@@ -29,13 +28,6 @@ def cells_of(text: str) -> list[list[str]]:
 def with_range(figures: Sequence[float], style: str = ",.0f") -> str:
     """The median, followed by the lowest and the highest figure."""
     return f"{median(figures):{style}} ({min(figures):{style}}–{max(figures):{style}})"
-
-
-def with_interval(figures: Iterable[float], style: str) -> str:
-    """The median, followed by its 95% confidence interval from the sign test."""
-    ordered = sorted(figures)
-    rank = max(0, len(ordered) // 2 - isqrt(len(ordered)))
-    return with_range(ordered[rank : len(ordered) - rank], style)
 
 
 def alternating(items: Sequence[_T], rounds: int) -> Iterator[_T]:

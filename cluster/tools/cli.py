@@ -99,9 +99,9 @@ def chaos_node(
 @app.command(name="bench-node", hidden=True)
 def bench_node(config: Annotated[str, typer.Option("--config", parser=values.path)]) -> None:
     """Run a node that generates load in its own process, controlled through standard input."""
-    from cluster.bench.fast_paths import control
+    from cluster.bench.run import run_in_node
 
-    raise SystemExit(run(load(config, os.environ), control=control))
+    raise SystemExit(run(load(config, os.environ), control=run_in_node))
 
 
 # --- User commands
@@ -300,9 +300,7 @@ def bench(
         list[str] | None,
         typer.Option(
             "--scale",
-            help="Measure how cost grows: cost, callers, payload, nodes, sessions, certificates, memory, startup,"
-            " failover, restart, watches, keys, stalls, backup, rollback, audit, fast-paths or all; may be given"
-            " several times.",
+            help="Measure how cost grows: payload, nodes, memory, startup, failover or all. Repeatable.",
         ),
     ] = None,
     entries: Annotated[

@@ -7,8 +7,8 @@ from tests import ROOT
 BLOCKS = read_blocks(ROOT / PAGE)
 
 
-def test_the_page_has_a_block_for_each_published_section_and_no_other():
-    assert list(BLOCKS) == ["machine", *(name for name, section in SECTIONS.items() if section.is_published)]
+def test_the_page_has_a_block_for_each_section_and_no_other():
+    assert list(BLOCKS) == ["machine", *SECTIONS]
 
 
 def test_the_readme_has_the_figures_of_the_page():

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.bench.event_costs import costs
-from cluster.bench.events import features, growth, rates
+from cluster.bench.events import growth, rates
 from cluster.bench.tables import cells_of
 from replog import Node, ThreadedNode, blocking, restore
 from replog.client import AdminClient
@@ -246,15 +245,5 @@ async def test_the_benchmark_measures_every_figure(tmp_path):
     _, *rows = cells_of("\n".join([line async for line in rates(tmp_path, seconds=0.05, rounds=1, nats_server="")]))
     _, sizes = cells_of("\n".join([line async for line in growth(tmp_path, [5000])]))
 
-    _, *pairs = cells_of("\n".join([line async for line in features(tmp_path, seconds=0.05, rounds=1)]))
-
-    assert [float(each[-1]) > 0 for each in pairs] == [True] * 4
     assert (len(rows), sizes[0], len(sizes)) == (4, "5,000", 4)
     assert not any(rate.startswith("0") for _, rate in rows)
-
-
-@pytest.mark.long
-async def test_the_benchmark_of_costs_measures_every_figure(tmp_path):
-    _, *rows = cells_of("\n".join([line async for line in costs(tmp_path, rounds=1, count=20)]))
-
-    assert [float(ratio) > 0 for _, _, _, ratio, _ in rows] == [True] * 5

@@ -334,11 +334,3 @@ def test_bench_kills_leaders_and_measures_the_gap() -> None:
 
     for row in ("replog | native client", "replog | embedded in a follower", "replog | etcd client", "etcd client"):
         assert re.search(re.escape(f"| {row} | 1 | ") + r"[\d,]+ ms", said)
-
-
-@pytest.mark.long
-@pytest.mark.exhaustive
-def test_bench_restarts_both_systems_with_all_keys() -> None:
-    said = bench("--scale", "restart", "--entries", "1000")
-
-    assert len(re.findall(r"\n\| (replog, \w+|etcd [\d.]+) \| \w+ \| 1,000 \| \d+\.\d s \|", said)) == 5

@@ -12,7 +12,7 @@ from cluster.bench.picture import latency_picture
 from cluster.bench.publish import publish
 from cluster.bench.rows import Comparison
 from cluster.bench.sections import SECTIONS, WAL_ROWS, Section
-from cluster.bench.tables import alternating, with_interval
+from cluster.bench.tables import alternating
 from replog.cli.wal.bench import ROWS
 from replog.errors import ConfigError, OperatorError
 
@@ -87,15 +87,6 @@ def test_one_section_is_repeated_on_the_same_machine(tmp_path):
     assert read_blocks(tmp_path / PAGE) == before | {"a": "| new a | full | after 1 |"}
 
 
-def test_an_unpublished_section_runs_only_when_named_and_changes_no_page(tmp_path):
-    run, before = prepare(tmp_path, "a"), contents(tmp_path)
-    sections = {"a": Section(None, 1)} | dict.fromkeys(["b", "fails"], Section(None, 1, is_published=False))
-
-    assert run(["b", "fails"], sections=sections) == ["fails"]
-    assert contents(tmp_path) == before
-    assert run([], sections=sections) == []
-
-
 def test_the_latency_chart_has_both_percentiles_on_an_axis_that_covers_all_loads():
     systems = {"replog": [(700, 1, 3), (5000, 8, 20)], "etcd": [(600, 1, 2), (4000, 9, 30)]}
 
@@ -163,7 +154,3 @@ def test_the_wal_benchmark_has_the_published_rows():
 
 def test_rounds_alternate_their_order():
     assert "".join(alternating("abc", 3)) == "abccbaabc"
-
-
-def test_the_interval_of_a_median_excludes_outliers():
-    assert with_interval([1000, *range(100)], ".0f") == "50 (40–60)"

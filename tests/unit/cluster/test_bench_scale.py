@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from cluster.bench.endurance import Sampler, write_log
-from cluster.bench.load import bare_futures, closed_loop
+from cluster.bench.load import closed_loop
 from cluster.bench.processes import bytes_on_disk, cpu_seconds, rss_bytes
 from cluster.bench.scale import MEASURES, ScaleOptions, bare_rate, run_scale
 from replog.errors import ConfigError
@@ -76,12 +76,6 @@ async def test_operations_of_the_warm_up_are_told_apart() -> None:
 
     assert result.operations > 0
     assert result.operations_before > 0
-
-
-async def test_bare_futures_serve_every_worker() -> None:
-    result = await bare_futures(in_flight=3, seconds=0.02)
-
-    assert result.operations >= 3
 
 
 async def test_a_measure_that_is_not_known_is_refused_with_those_that_are() -> None:

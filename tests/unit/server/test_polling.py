@@ -6,7 +6,6 @@ import asyncio
 
 import pytest
 
-from cluster.bench.fast_paths import PATHS
 from replog.errors import ConfigError
 from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import ProcessConfig
@@ -44,16 +43,3 @@ def test_no_server_polls_for_longer_than_ten_milliseconds(poll_us: int) -> None:
 
 def test_a_server_polls_only_if_it_is_told_to():
     assert ProcessConfig().poll_us == 0
-
-
-async def test_the_benchmark_can_switch_off_a_poller_that_is_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
-    polling = BusyPoller(1.0, lambda: 0.0)
-    on_call = polling.on_call  # the server binds it once, at its start
-    [path] = [path for path in PATHS.values() if path.owner is BusyPoller]
-    for name in path.names:
-        monkeypatch.setattr(BusyPoller, name, lambda *_: None)
-
-    on_call()
-    on_call()
-
-    assert not polling.is_polling
