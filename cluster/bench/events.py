@@ -154,7 +154,7 @@ async def growth(directory: Path, sizes: Sequence[int], *, has_ids: bool = False
                 restarts.append(cpu_seconds(cluster.process(name).pid))
                 await cluster.disconnect()
             assert len([each async for each in log.read("stream-7")]) == await log.version("stream-7")
-            yield row(f"{size:,}", f"{peak_bytes >> 20} MiB", f"{min(restarts[1:]):.2f} s", f"{restarts[0]:.2f} s")
+            yield row(f"{size:,}", f"{peak_bytes >> 20} MiB", f"{median(restarts[1:]):.2f} s", f"{restarts[0]:.2f} s")
 
 
 async def rates(directory: Path, *, seconds: float, rounds: int, nats_server: str, sync_ms: float = 0) -> Lines:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from statistics import median
 from typing import Any, Final, NamedTuple
 
 import replog
@@ -133,7 +134,7 @@ def _host(instance: replog.Replicated) -> ObjectMachine:
 
 
 def _microseconds(machine: ObjectMachine, case: Case) -> float:
-    """The lowest CPU time per call of several rounds."""
+    """The median CPU time per call of several rounds."""
     method = method_of(getattr(machine.own_objects[0], case.method))
     payload = method.encode_exact(case.argument)
     batch = [payload] * (1 if case.fails or method.kind == "query" else 100)
@@ -150,4 +151,4 @@ def _microseconds(machine: ObjectMachine, case: Case) -> float:
             run()
             count += len(batch)
         rounds.append(1e6 * spent / count)
-    return min(rounds)
+    return median(rounds)

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 import shutil
 import sys
+import tempfile
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, TypeVar
@@ -29,7 +30,7 @@ from cluster.bench.rollout import STATE_BYTES, rollout
 from cluster.bench.rows import Comparison
 from cluster.bench.schema_changes import ORDERS, schema_changes
 from cluster.bench.sustained import slower_disks, sustained
-from cluster.bench.tables import Lines, header, progress, row
+from cluster.bench.tables import Lines, header, medians, progress, row
 from cluster.bench.watched_queries import watched_queries
 from cluster.bench.watches import watches
 from cluster.bench.workloads import workloads
@@ -81,6 +82,20 @@ class Section:
     needs: Sequence[Check] = ()
     chart: Path | None = None
     """The page's chart, if the section writes a file of that name into its directory."""
+
+
+def repeated(measure: Callable[[Run], Lines], ranged: str = "") -> Callable[[Run], Lines]:
+    """Run a benchmark that has no rounds of its own once per round, and report the `medians`."""
+
+    async def in_rounds(run: Run) -> Lines:
+        tables = []
+        for number in range(1, run.rounds + 1):
+            with tempfile.TemporaryDirectory(dir=run.directory) as directory:
+                tables.append("\n".join([line async for line in measure(replace(run, directory=directory))]))
+            progress(f"round {number} of {run.rounds}:\n{tables[-1]}")
+        yield medians(tables, ranged)
+
+    return in_rounds
 
 
 # --- Tools
@@ -178,13 +193,16 @@ def _silent_leader(run: Run) -> Lines:
     return failover(run.directory, times=run.pick(40, 1), etcd=run.etcd, freezes=True)
 
 
+_ENGINE_RANGES: Final = "(Ranges|Puts)/s,|Restart"
+
+
 def _engines(run: Run) -> Lines:
-    work = Workload(run.keys, 100, run.seconds, rounds=run.rounds, restarts=run.rounds, skipped=["catch-up"])
+    work = Workload(run.keys, 100, run.seconds, rounds=1, restarts=1, skipped=["catch-up"])
     return engines(Path(run.directory), work, storages=("memory", "disk"), etcd=run.etcd)
 
 
 def _large_store(run: Run) -> Lines:
-    work = Workload(10 * run.keys, 100, run.seconds, rounds=run.rounds, restarts=1, skipped=run.pick([], ["catch-up"]))
+    work = Workload(10 * run.keys, 100, run.seconds, rounds=1, restarts=1, skipped=run.pick([], ["catch-up"]))
     return engines(Path(run.directory), work, storages=("memory", "disk"), etcd="")
 
 
@@ -216,6 +234,14 @@ def _event_growth(run: Run) -> Lines:
     return events.growth(Path(run.directory), events.SIZES if not run.is_quick else [5_000])
 
 
+def _watches(run: Run) -> Lines:
+    return watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200))
+
+
+def _object_pauses(run: Run) -> Lines:
+    return object_pauses(run.directory, run.pick([*CASES], [(1_000, "pydantic")]), steady_seconds=run.pick(40.0, 0.2))
+
+
 WAL_ROWS: Final = {
     "write 100 B": "Bare `os.write`",
     "append 100 B": "`append` with `NoSync`",
@@ -244,20 +270,20 @@ async def _wal(run: Run) -> Lines:
 
 
 SECTIONS: Final = {
-    "sustained": Section(_sustained, 280, [_recent_etcd]),
+    "sustained": Section(repeated(_sustained, "Requests/s|p99,"), 840, [_recent_etcd]),
     "slower-disks": Section(_slower_disks, 450, [_recent_etcd, _COMPILER], chart=LATENCY_CHART),
     "etcd": Section(_etcd, 120, [_recent_etcd, _program("h2load", "nghttp2-client")]),
     "libraries": Section(_libraries, 215, [*_BUILDS.values()], chart=CHART),
     "delays": Section(_delays, 135, [_BUILDS[OPENRAFT], _COMPILER]),
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
     "silent-leader": Section(_silent_leader, 200, [_recent_etcd]),
-    "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
-    "large-store": Section(_large_store, 460, [_disk_engine]),
-    "sql": Section(_sql, 240),
+    "engines": Section(repeated(_engines, _ENGINE_RANGES), 400, [_recent_etcd, _disk_engine]),
+    "large-store": Section(repeated(_large_store, _ENGINE_RANGES), 1300, [_disk_engine]),
+    "sql": Section(repeated(_sql), 720),
     "postgres": Section(_postgres, 220, [lambda _: postgres_cluster.programs(), _COMPILER]),
     "events": Section(_events, 90, [_nats]),
     "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),
-    "event-growth": Section(_event_growth, 180),
+    "event-growth": Section(repeated(_event_growth), 540),
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "redis": Section(_redis, 240, [_redis_tools]),
@@ -268,14 +294,9 @@ SECTIONS: Final = {
         420,
         [_recent_etcd, _redis_tools],
     ),
-    "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
-    "connections": Section(_connections, 400, [_recent_etcd]),
-    "object-pauses": Section(
-        lambda run: object_pauses(
-            run.directory, run.pick([*CASES], [(1_000, "pydantic")]), steady_seconds=run.pick(40.0, 0.2)
-        ),
-        700,
-    ),
+    "watches": Section(repeated(_watches), 60),
+    "connections": Section(repeated(_connections), 1200, [_recent_etcd]),
+    "object-pauses": Section(repeated(_object_pauses), 2100),
     "watched-queries": Section(
         lambda run: watched_queries(
             run.directory, watches=run.pick(1_000, 10), seconds=run.seconds, rounds=run.pick(7, 1)
@@ -283,8 +304,8 @@ SECTIONS: Final = {
         120,
     ),
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
-    "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
-    "schema-changes": Section(lambda run: schema_changes(run.pick(ORDERS, 200)), 120),
+    "rollout": Section(repeated(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000))), 900),
+    "schema-changes": Section(repeated(lambda run: schema_changes(run.pick(ORDERS, 200))), 360),
 }
 
 

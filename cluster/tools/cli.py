@@ -327,7 +327,7 @@ def bench(
             metavar="DURATION",
             help="With --publish: the time for all sections. One that takes twice its share fails.",
         ),
-    ] = 3 * 3600.0,
+    ] = 6 * 3600.0,
     as_json: AsJson = False,
 ) -> None:
     """Benchmark a durable cluster on this machine. Every write is synced on a majority."""

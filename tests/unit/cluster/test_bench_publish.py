@@ -1,5 +1,6 @@
 """`bench --publish` writes each section when it ends, and leaves no old figure behind."""
 
+import os
 import re
 import sys
 from functools import partial
@@ -11,8 +12,8 @@ from cluster.bench.pages import CHART, NOT_MEASURED, PAGE, README, SCALING_GUIDE
 from cluster.bench.picture import latency_picture
 from cluster.bench.publish import publish
 from cluster.bench.rows import Comparison
-from cluster.bench.sections import SECTIONS, WAL_ROWS, Section
-from cluster.bench.tables import alternating
+from cluster.bench.sections import SECTIONS, WAL_ROWS, Run, Section, repeated
+from cluster.bench.tables import alternating, header, medians, row
 from replog.cli.wal.bench import ROWS
 from replog.errors import ConfigError, OperatorError
 
@@ -154,3 +155,34 @@ def test_the_wal_benchmark_has_the_published_rows():
 
 def test_rounds_alternate_their_order():
     assert "".join(alternating("abc", 3)) == "abccbaabc"
+
+
+def test_each_figure_of_several_runs_is_its_own_median():
+    tables = (
+        "| Load | Pause |\n|---|---:|\n| 1,000 keys | {} s ({}) |\n\n| Engine | etcd 3.5.30 |\n| Rate | {} |".format
+    )
+    runs = [tables("9.5", 3, "999"), tables("10.0", 1, "12,000"), tables("100.0", 2, "1,001")]
+
+    assert medians(runs) == tables("10.0", 2, "1,001")
+    assert medians(runs, ranged="Rate") == tables("10.0", 2, "1,001 (999–12,000)")
+
+
+@pytest.mark.parametrize("other", ["| Reads | 1 |", "| Puts | 1 |\n| Puts | 1 |"])
+def test_runs_with_different_rows_are_not_merged(other):
+    with pytest.raises(ValueError, match=r"different rows|longer"):
+        medians(["| Puts | 1 |", other])
+
+
+async def test_one_stall_does_not_decide_the_p99_of_the_headline(tmp_path):
+    latencies = iter(["295.0", "40.0", "31.5"])
+
+    async def measure(run):
+        os.mkdir(f"{run.directory}/n1")  # fails if an earlier round has left its cluster
+        yield header("Load", "System", "p99, ms")
+        yield row("2,000 requests/s", "replog", next(latencies))
+
+    run = Run(directory=str(tmp_path), etcd="", is_quick=False)
+    (table,) = [each async for each in repeated(measure, "p99,")(run)]
+
+    assert table.endswith("| 40.0 (31.5–295.0) |")
+    assert "at 2,000 requests/s | 40.0 |" in headline({"sustained": table})
