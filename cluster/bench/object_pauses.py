@@ -1,8 +1,6 @@
 """The slowest write to a large replicated object on three nodes, in each phase of its operation.
 
-Each figure is also given as a multiple of the time in which msgspec alone encodes the records,
-which makes machines and sizes comparable. `python -m cluster.bench.object_pauses` takes other
-sizes.
+`python -m cluster.bench.object_pauses` takes other sizes.
 """
 
 from __future__ import annotations
@@ -11,12 +9,9 @@ import argparse
 import asyncio
 import tempfile
 import time
-import timeit
 from collections.abc import Coroutine, Iterable
 from itertools import product
 from typing import Any, Final
-
-import msgspec
 
 from cluster.bench.object_pauses_apps import DataclassShop, PydanticShop, Shop
 from cluster.bench.rollout import deploy, settled
@@ -41,24 +36,13 @@ async def object_pauses(
     where: str | None, cases: Iterable[tuple[int, str]], *, steady_seconds: float = _STEADY_SECONDS
 ) -> Lines:
     """Each of the `cases` is a number of orders and a kind of record."""
-    phases = (f"{each}, s (encodings)" for each in ("Steady", "Refusal", "Snapshot", "Deployment"))
-    yield header("Records", "Orders", "One encoding, s", *phases, "Memory, MiB")
+    phases = (f"{each}, s" for each in ("Steady", "Refusal", "Snapshot", "Deployment"))
+    yield header("Records", "Orders", *phases, "Memory, MiB")
     for orders, kind in cases:
-        encoding = _encoding_seconds(_filled(kind, orders))
         with tempfile.TemporaryDirectory(dir=where) as directory:
             pauses, memory_bytes = await _measure(directory, _KINDS[kind](), orders, steady_seconds)
-        cells = (f"{each:.2f} ({each / encoding:.1f})" for each in pauses)
-        yield row(kind, f"{orders:,}", f"{encoding:.3f}", *cells, f"{memory_bytes >> 20:,}")
-
-
-def _filled(kind: str, orders: int) -> Shop:
-    shop = _KINDS[kind]()
-    shop.fill(0, orders)
-    return shop
-
-
-def _encoding_seconds(shop: Shop) -> float:
-    return min(timeit.repeat(lambda: msgspec.msgpack.encode(shop.orders, enc_hook=vars), number=1, repeat=5))
+        cells = (f"{each:.2f}" for each in pauses)
+        yield row(kind, f"{orders:,}", *cells, f"{memory_bytes >> 20:,}")
 
 
 async def _measure(directory: str, shop: Shop, orders: int, steady_seconds: float) -> tuple[list[float], int]:

@@ -1,4 +1,4 @@
-"""The SQL service on three local nodes, beside a local `sqlite3` and the key-value store.
+"""The SQL service on three local nodes, beside a local `sqlite3`.
 
 Run `python -m cluster.bench.sql`. The default import needs about 15 GiB of free space.
 """
@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import itertools
-import os
 import sqlite3
 import tempfile
 import time
@@ -20,7 +18,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.bench.processes import cpu_seconds, rss_bytes
-from replog.kv import KeyValueClient
 from replog.server.local import LocalCluster
 from replog.sqlite import dbapi
 from replog.sqlite.transfer import import_file
@@ -82,22 +79,6 @@ def _local(directory: Path, seconds: float) -> str:
         return _Meter().row("Local `sqlite3` inserts", _in_threads([partial(db.execute, _INSERT, [_VALUE])], seconds))
 
 
-async def _puts(cluster: LocalCluster, seconds: float) -> AsyncIterator[str]:
-    async def repeat(end: float) -> int:
-        count = 0
-        while not count or time.monotonic() < end:
-            await client.put(os.urandom(8), _VALUE)
-            count += 1
-        return count
-
-    async with KeyValueClient(cluster.client()) as client:
-        await repeat(0)
-        for tasks in _IN_FLIGHT:
-            meter = _Meter(cluster)
-            counts = await asyncio.gather(*(repeat(time.monotonic() + seconds) for _ in range(tasks)))
-            yield meter.row(f"Key-value puts from tasks, {tasks} in flight", sum(counts))
-
-
 def _inserts(cluster: LocalCluster, seconds: float) -> Iterator[str]:
     connect = partial(dbapi.connect, cluster.addresses, tls="")
     connect().executescript(_TABLE)
@@ -118,23 +99,15 @@ def _inserts(cluster: LocalCluster, seconds: float) -> Iterator[str]:
 
 def _read_transactions(cluster: LocalCluster, seconds: float) -> Iterator[str]:
     connect = partial(dbapi.connect, cluster.addresses, tls="")
-    writer, inserts = connect(isolation_level=None), itertools.count()
+    autocommit, db = connect(isolation_level=None), connect()
 
-    def read(db: dbapi.Connection) -> None:
+    def read_twice() -> None:
         with db:
             for row in (1, 2):
                 db.execute(_POINT_READ, [row]).fetchall()
 
-    def insert() -> None:
-        writer.execute(_INSERT, [_VALUE])
-        next(inserts)
-
-    readers = [partial(read, connect()) for _ in range(2)]
-    yield _Meter(cluster).row("SQL point reads", _in_threads([partial(writer.execute, _POINT_READ, [1])], seconds))
-    yield _Meter(cluster).row("SQL transactions of two reads", _in_threads(readers[:1], seconds))
-    meter = _Meter(cluster)
-    _in_threads([insert, *readers], seconds)
-    yield meter.row("SQL inserts beside two such readers, with their CPU", next(inserts))
+    yield _Meter(cluster).row("SQL point reads", _in_threads([partial(autocommit.execute, _POINT_READ, [1])], seconds))
+    yield _Meter(cluster).row("SQL transactions of two reads", _in_threads([read_twice], seconds))
 
 
 def _reads_during_backfill(name: str, connect: Callable[[], Any], rows: int) -> str:
@@ -186,8 +159,6 @@ async def tables(directory: Path, seconds: float = 3, import_mib: int = 1024) ->
     if seconds:
         lines += ["| Workload | Per second | Client CPU each, µs | CPU of all nodes each, µs |", "|---|--:|--:|--:|"]
         lines.append(_local(directory, seconds))
-        async with _serving_cluster(directory / "kv", "kv") as cluster:
-            lines += [row async for row in _puts(cluster, seconds)]
         async with _serving_cluster(directory / "sql", "sql") as cluster:
             await asyncio.to_thread(lines.extend, _inserts(cluster, seconds))
             await asyncio.to_thread(lines.extend, _read_transactions(cluster, seconds))
