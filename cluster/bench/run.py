@@ -15,11 +15,9 @@ import resource
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from itertools import cycle
 from typing import Any
-from unittest.mock import patch
 
 from cluster.bench.load import LoadResult, Operation, closed_loop
 from cluster.bench.pairs import Pairs
@@ -30,10 +28,9 @@ from replog.errors import OperatorError
 from replog.kv import commands
 from replog.node.node import Node
 from replog.objects.binding import method_of
-from replog.replica.proposals import Proposals
 from replog.server.local import LocalCluster
 from replog.server.process import quieten_garbage_collection
-from replog.types import NO_NUMBERS, EntryKind, NodeId, Numbers
+from replog.types import NodeId
 
 VIAS = ("embedded", "client")
 OPERATIONS = ("write", "read")
@@ -43,21 +40,6 @@ KEYS = 10_000
 """Distinct keys of the key-value load: too many for a cache, but the state stays small."""
 _SETTLE_SECONDS = 1.0
 _RSS_UNITS_PER_MIB = 1 << 20 if sys.platform == "darwin" else 1 << 10
-
-
-@contextmanager
-def without_sessions() -> Iterator[None]:
-    """Let a leader append commands without session numbers, in order to measure what they cost.
-
-    A command that is sent again is then applied again, so no node has a setting for this.
-    """
-    append = Proposals._append  # noqa: SLF001
-
-    def unnumbered(self: Proposals, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS) -> Any:
-        return append(self, kind, payloads, NO_NUMBERS if numbers.session == self._core.term else numbers)
-
-    with patch.object(Proposals, "_append", unnumbered):
-        yield
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
