@@ -172,7 +172,22 @@ def test_the_samples_of_the_key_value_guide_run_in_order(capsys):
     assert "fencing token" in capsys.readouterr().out
 
 
-def test_the_mirror_of_the_key_value_guide_reads_all_pages_and_follows_writes():
+def test_the_sale_of_the_key_value_guide_counts_each_order_once():
+    exec(sample("docs/key-value.md", "def sell_tea"), names := {})
+
+    async def main():
+        async with VirtualCluster(replog.kv.KeyValueStore, count=1) as cluster:
+            store = names["store"] = replog.kv.KeyValueClient(cluster.client())
+            await store.put(b"stock/tea", b"2")
+
+            assert await asyncio.gather(*map(names["sell_tea"], [b"a", b"a", b"b", b"a"])) == [True] * 4
+            assert [await names["sell_tea"](each) for each in (b"a", b"c")] == [True, False]
+            assert (await store.get(b"stock/tea")).value == b"0"
+
+    run(main(), seed=1)
+
+
+def test_the_mirror_of_the_key_value_guide_outlasts_an_outage_reads_all_pages_and_follows_writes():
     exec(sample("docs/key-value.md", "def mirror"), names := {})
     large = {b"stock/%d" % number: bytes(replog.kv.commands.PAGE_BYTES_MAX // 2) for number in range(3)}
 
@@ -181,7 +196,10 @@ def test_the_mirror_of_the_key_value_guide_reads_all_pages_and_follows_writes():
             store = names["store"] = replog.kv.KeyValueClient(cluster.client())
             for key, value in (*large.items(), (b"stock/rice", b"7"), (b"other", b"1")):
                 await store.put(key, value)
+            cluster.kill("n1")
             mirroring = asyncio.create_task(names["mirror"](b"stock/", copy := {}))
+            await asyncio.sleep(30)
+            await cluster.start("n1")
             await asyncio.sleep(5)
             await store.put(b"stock/tea", b"10")
             await store.delete(b"stock/rice")
@@ -298,12 +316,12 @@ def test_the_sessions_of_the_guide_expire(guide):
 def test_the_locks_of_the_guide_expire():
     exec(sample("docs/state-machines.md", "class Locks"), names := {})
     locks = names["Locks"]()
-    entry = SimpleNamespace(payload=b"report", time=0)
+    entry = SimpleNamespace(payload=b"report", time=0, index=7)
 
-    assert [locks.apply(entry), locks.apply(entry)] == [b"yours", b"taken"]
+    assert [locks.apply(entry), locks.apply(entry)] == [b"7", b"taken"]
     locks.advance(locks.wakes_at())
 
-    assert locks.apply(entry) == b"yours"
+    assert locks.apply(entry) == b"7"
 
 
 def test_the_event_log_samples_run():
