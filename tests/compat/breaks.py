@@ -23,7 +23,6 @@ _MEMBERS = {
 _ONLY_FOR_OLD_PROGRAMS = (
     "*replog.*Damaged",
     "replog.*(idempotent)",
-    "replog.NodeConfig.__init__(_deprecated)",
     "replog.transport.PeerTransport.__init__(leader)",
     "*replog.*.is_of_format_1",
     "extra cli",
@@ -53,6 +52,7 @@ BREAKS: dict[str, str] = {
     **dict.fromkeys(
         ("*replog.*.Election*", "*replog.*.election"), "`lead` never lets two leaders work, and stands again"
     ),
+    "replog.objects.Lease.__init__(tenure)": "only a lock creates a lease, and no guide shows the constructor",
     "replog.*.changes(reconnect)": "a stream outlasts an outage",
     "replog.*Changes.__init__(reconnect)": "a stream outlasts an outage",
     "replog.*Storage.persist(*)": "each kind of change has a type, in place of one record with sixteen fields",

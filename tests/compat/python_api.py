@@ -80,9 +80,11 @@ def breakages(old, tree, present):
 
 
 def _function(name, parameters):
-    """`parameters`: name, kind and whether it is optional. The value of a default may change."""
+    """`parameters`: name, kind and whether it is optional. A default may change, and so may a private parameter."""
     made = (
-        griffe.Parameter(each, kind=kind, default="..." if optional else None) for each, kind, optional in parameters
+        griffe.Parameter(each, kind=kind, default="..." if optional else None)
+        for each, kind, optional in parameters
+        if not each.startswith("_")
     )
     return griffe.Function(name, parameters=griffe.Parameters(*made))
 

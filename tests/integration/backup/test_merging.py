@@ -111,7 +111,7 @@ async def test_merging_keeps_every_entry_with_its_time_and_a_restore_may_have_be
             assert commands_at(tmp_path, identities=key, index=index) == commands
         point = Catalog(tmp_path, identities=key).select(index=max(points) - 1)
         assert [*point.entries()]
-        assert point._outcomes[-1].index == point.index
+        assert point._replog_outcomes[-1].index == point.index
 
 
 @pytest.mark.parametrize("step", [-15, -90])

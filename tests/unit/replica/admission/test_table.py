@@ -162,7 +162,7 @@ def test_the_first_row_that_applies(case):
     assert (rule and rule.name) == name
     if rule is not None:
         assert rule.refusal(met).found != rule.refusal(met).expected or name in ("fork", "empty_fork")
-        assert (rule.fence(met) is not None) == (name in ("superseded", "usurper", "fence_spread", "fork"))
+        assert bool(rule.fence and rule.fence(met)) == (name in ("superseded", "usurper", "fence_spread", "fork"))
 
 
 @pytest.mark.parametrize(
