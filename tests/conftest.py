@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal import constants_ast
 from hypothesis.internal.conjecture import providers
 from pytest_asyncio import is_async_test
 
@@ -31,8 +32,8 @@ settings.register_profile("fresh", derandomize=False, deadline=None, suppress_he
 settings.register_profile("replog", settings.get_profile("fresh"), derandomize=True)
 settings.load_profile("replog")
 # Hypothesis would parse all of replog for constants to try, which takes each worker ten seconds on
-# a fresh clone and makes its examples depend on what other tests have imported.
-providers.is_local_module_file = lambda _path: False
+# a fresh clone, and would make every edit change its examples.
+providers.is_local_module_file = constants_ast._is_local_file = lambda _path: False
 
 # Tests start hundreds of processes, and each would compile all of replog for itself.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

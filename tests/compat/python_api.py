@@ -80,7 +80,7 @@ def breakages(old, tree, present):
 
 
 def _function(name, parameters):
-    """`parameters`: name, kind and whether it is optional. A default may change, and so may a private parameter."""
+    """`parameters`: name, kind and whether it is optional. Defaults and private ones may change."""
     made = (
         griffe.Parameter(each, kind=kind, default="..." if optional else None)
         for each, kind, optional in parameters

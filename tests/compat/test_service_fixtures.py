@@ -24,7 +24,8 @@ FIXTURES = [(name, each) for name in SERVICES for each in range(SERVICES[name].f
 
 def unpacked(name, version, directory):
     with tarfile.open(Path(generate_services.__file__).with_name(f"services-{version}.tar.xz")) as archive:
-        archive.extractall(directory, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters
+        archive.extractall(directory)
     return directory / name
 
 

@@ -51,6 +51,8 @@ def members(cls, tree):
                         yield name
 
 
+@pytest.mark.slow
+@pytest.mark.xdist_group("subclass_names")  # parsing both trees takes seconds, so only one worker does it
 @pytest.mark.parametrize(
     "cls", [SQLiteStateMachine, DiskKeyValueStore, ObjectMachine, Replicated, Storage, DiskStorage]
 )

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import re
 import subprocess
-import tarfile
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -95,8 +93,8 @@ class Compose:
             timeout=120,
         )
         assert done.returncode == 0, done.stderr.decode()
-        with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-            archive.extractall(directory, filter="data")
+        directory.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["tar", "-x", "--no-same-owner", "-C", directory], input=done.stdout, check=True)
         return str(directory / "me")
 
     def kill(self, *services: str) -> None:

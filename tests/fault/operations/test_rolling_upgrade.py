@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-import tarfile
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -22,9 +21,8 @@ from replog.kv.store import KeyValueStore
 from replog.net.dial import fetch
 from replog.server.local import LocalCluster, NodeNotStarted
 from replog.server.local_files import plan_nodes
-from tests import ROOT
 from tests.compat.format_1 import files_in
-from tests.compat.releases import RELEASES, release_id
+from tests.compat.releases import RELEASES, extract, release_id
 from tests.fault.conftest import MakeCluster
 
 FORMAT_1: Final = "37cadf2"
@@ -53,17 +51,7 @@ pytestmark = pytest.mark.long
 
 def old_program(commit: str, tmp_path: Path, program: str = CLI) -> tuple[str, ...]:
     """The command that runs `program` with the code as it was."""
-    archive, tree = tmp_path / f"{commit}.tar", tmp_path / commit
-    made = subprocess.run(
-        ["git", "archive", "--output", str(archive), commit, "replog", "cluster"],
-        cwd=ROOT,
-        capture_output=True,
-        check=False,
-    )
-    if made.returncode:  # in CI a skip is a failure
-        pytest.skip(f"the repository's history is not here: {made.stderr.decode(errors='replace').strip()}")
-    with tarfile.open(archive) as files:
-        files.extractall(tree, filter="data")
+    tree = extract(commit, tmp_path / commit, ("replog", "cluster"))
     return sys.executable, "-c", IN_OLD_TREE + program, str(tree)
 
 
