@@ -84,10 +84,10 @@ class WatchService(Handlers):
             await self._api.read()
         try:
             await _Watching(self._api, stream, call, self._header).run()
-        except* Refused as refused:
-            raise refused.exceptions[0] from None
-        except* streams.StreamBroken as broken:
-            raise broken.exceptions[0] from None
+        except ExceptionGroup as group:  # before Python 3.11.4, `except*` wraps what its handler raises
+            if all(isinstance(each, Refused | streams.StreamBroken) for each in group.exceptions):
+                raise group.exceptions[0] from None
+            raise
 
 
 class _Watched:
