@@ -34,6 +34,7 @@ from replog.errors import (
     PermissionDenied,
     ReplogError,
     SessionExpired,
+    StateMachineFailed,
     Unavailable,
 )
 from replog.net.backoff import jittered_backoff
@@ -124,7 +125,7 @@ class Attempts:
             call.maybe_appended = True
         is_out_of_order = isinstance(error, Busy) and error.what == MISSING_PREDECESSOR
         if isinstance(call, PipelinedCall):
-            if isinstance(error, DiskFull | PermissionDenied) and len(call.futures) > 1:
+            if isinstance(error, DiskFull | PermissionDenied | StateMachineFailed) and len(call.futures) > 1:
                 # The node has refused all commands for one of them, so each is sent by itself.
                 self.pipeline.failed(call, error)
                 self.pipeline.split(call, [range(at, at + 1) for at in range(len(call.futures))])

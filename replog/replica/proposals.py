@@ -10,11 +10,12 @@ own, and local proposals use the session of the leader's term.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import chain
 from typing import Final
 
 from replog.cluster_version import NEWEST_VERSION
-from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
+from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError, StateMachineFailed
 from replog.raft.ready import EntriesToWrite
 from replog.replica.admission.admission import Admission
 from replog.replica.audit.trust import Use
@@ -110,9 +111,10 @@ class Proposals:
         if isinstance(taken, Numbers):
             self._applier.pending.add(self._core.last_index - len(payloads), taken, groups)
             return []
+        # Some of the commands may free space, or pass their screening.
+        if isinstance(taken, DiskFull | StateMachineFailed) and len(requests := _separate(groups)) > 1:
+            return [fail for each in requests for fail in self.propose([each])]
         if isinstance(taken, DiskFull):
-            if len(requests := _separate(groups)) > 1:  # some may free space
-                return [fail for each in requests for fail in self.propose([each])]
             self._space.count_refused(len(payloads))
         return _failures(groups, taken)
 
@@ -246,7 +248,10 @@ class Proposals:
             return refusal
         unlogged_bytes = 0
         if self._screen is not None and kind is EntryKind.COMMAND:
-            payloads = self._screen(payloads)
+            try:
+                payloads = self._screen(payloads)
+            except StateMachineFailed as failure:
+                return failure.with_traceback(None)
             # A copy costs half as much as data in a command, since it is not in the log too.
             unlogged_bytes = self._applier.application.hooks.space._replog_copied_bytes // 2
         keeps_time = kind is not EntryKind.COMMAND and self._is_waiting
@@ -277,15 +282,8 @@ class Proposals:
 
     def begin_screening(self) -> None:
         if isinstance(machine := self._application.state_machine, ScreensCommands):
-            self._screen = machine.screen if _has_built_in_screen(machine) else self._screen_within_limit
-
-    def _screen_within_limit(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
-        """Followers would refuse a replacement that exceeds the limit on entries."""
-        screened, limit = self._application.screen(payloads), self._entry_bytes_max
-        if max(map(len, screened), default=0) <= limit:
-            return screened
-        self._application.failures.add("screen", None, f"it returned a command above entry_bytes_max = {limit}")
-        return [new if len(new) <= limit else old for new, old in zip(screened, payloads, strict=True)]
+            guarded = partial(self._application.screen, entry_bytes_max=self._entry_bytes_max)
+            self._screen = machine.screen if _has_built_in_screen(machine) else guarded
 
     def _record_clock(self, records: ClockRecords, kind: EntryKind, payloads: Sequence[bytes]) -> ReplogError | None:
         """Besides commands, an announcement can run a migration, and an empty entry a timer."""

@@ -322,7 +322,7 @@ class ScreensCommands(ABC):
         Only the result is replicated, so this may use local settings, such as a size limit. To
         refuse a command, replace it with one that `apply` rejects. A retry of a command that an
         earlier leader has logged still gets its first result. The state may lack earlier commands.
-        A command for which this raises is logged unchanged.
+        If this raises, the command is not logged, and its caller gets `StateMachineFailed`.
         """
 
 

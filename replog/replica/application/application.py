@@ -193,15 +193,18 @@ class Application:
         found: list[Any] = self.guard.attempt("state_metrics", None, lambda: list(machine.state_metrics()), [])
         return found
 
-    def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
-        """Call an application's `screen`. Each command must keep its place in its session."""
+    def screen(self, payloads: Sequence[bytes], entry_bytes_max: int) -> Sequence[bytes]:
+        """Call an application's `screen`. Raises `StateMachineFailed`.
+
+        Each command must keep its place in its session, and followers would refuse a larger entry.
+        """
         machine = cast("ScreensCommands", self.state_machine)
-        found: list[bytes] | None = self.guard.attempt("screen", None, lambda: [*machine.screen([*payloads])])
-        if found is not None:
-            if len(found) == len(payloads) and all(isinstance(each, bytes) for each in found):
-                return found
-            self.failures.add("screen", None, "it must return one bytes object for each command")
-        return payloads if len(payloads) <= 1 else [self.screen([each])[0] for each in payloads]
+        found: list[bytes] = self.guard.call("screen", None, lambda: [*machine.screen([*payloads])])
+        if len(found) != len(payloads) or not all(isinstance(each, bytes) for each in found):
+            raise self.guard.failed("screen", None, "it must return one bytes object for each command")
+        if max(map(len, found), default=0) > entry_bytes_max:
+            raise self.guard.failed("screen", None, f"it returned a command above entry_bytes_max = {entry_bytes_max}")
+        return found
 
     def frees_space(self, command: bytes) -> bool:
         """False if the hook fails."""

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from replog import AppliesInSteps, BytesSnapshot, ClusterConfig, Node, NodeConfig, ScreensCommands, StateMachine
-from replog.errors import CommandFailed, NodeStopped, PermissionDenied
+from replog.errors import CommandFailed, NodeStopped, PermissionDenied, StateMachineFailed
 from replog.kv import EtcdApi, KeyValueStore
 from replog.kv.commands import Compact, encode_command
 from replog.service import ClientRole, Route, Service
@@ -192,7 +192,7 @@ def test_a_mistake_that_would_drop_the_roles_is_refused(tmp_path):
 
 
 @virtual_time
-async def test_screening_replaces_commands_and_survives_its_own_faults():
+async def test_screening_replaces_commands_and_refuses_those_for_which_it_fails():
     class Screened(Lines, ScreensCommands):
         def screen(self, payloads):
             table = {b"a": b"A", b"long": b"refused", b"text": "text", b"huge": bytes(9 << 20)}
@@ -201,10 +201,18 @@ async def test_screening_replaces_commands_and_survives_its_own_faults():
     async with VirtualCluster(Screened) as cluster, cluster.client() as client:
         with pytest.raises(CommandFailed):
             await client.propose(b"long")
-        await client.propose_many([b"a", b"raises", b"dropped", b"text", b"huge", b"a"])
+        for command, reason in [
+            (b"raises", "KeyError"),
+            (b"dropped", "one bytes"),
+            (b"text", "one bytes"),
+            (b"huge", "above"),
+        ]:
+            with pytest.raises(StateMachineFailed, match=reason):
+                await client.propose_many([b"a", command])
+        await client.propose(b"a")
         for node in cluster.nodes.values():
             await node.read_barrier()
-            assert node.state_machine.lines == [b"A", b"raises", b"dropped", b"text", b"huge", b"A"]
+            assert node.state_machine.lines == [b"A"]
 
 
 @virtual_time
@@ -231,7 +239,7 @@ class GuardedStore(KeyValueStore):
         return [*super().node_services(context), Careless(context)]
 
     def screen(self, payloads):
-        raise ValueError
+        return super().screen(payloads)
 
 
 async def test_a_subclass_of_the_store_keeps_its_roles_in_the_api_of_etcd(tmp_path):

@@ -6,7 +6,8 @@ from contextlib import suppress
 
 import pytest
 
-from replog.errors import DiskFull, ReplogError, Unavailable
+from replog import ScreensCommands
+from replog.errors import DiskFull, ReplogError, StateMachineFailed, Unavailable
 from replog.kv import KeyValueClient, KeyValueStore
 from replog.objects import Queue
 from replog.testing import virtual_time
@@ -246,6 +247,34 @@ def test_each_command_of_a_batch_succeeds_or_fails_by_itself(kind):
     run(deletions_among_refused_writes(kind), seed=1)
 
 
+class FaultyScreen(Journal, ScreensCommands):
+    def screen(self, payloads):
+        if any(each.startswith(b"secret") for each in payloads):
+            raise ValueError("cannot redact this")
+        return payloads
+
+
+async def commands_among_those_that_fail_their_screening(kind):
+    async with VirtualCluster(FaultyScreen) as cluster, cluster.client() as client:
+        caller = await caller_of(cluster, client, kind)
+
+        commands = [b"%s %d" % (b"a" if number % 3 else b"secret", number) for number in range(12)]
+        async with asyncio.timeout(5):
+            results = await asyncio.gather(*map(caller.propose, commands), return_exceptions=True)
+
+        assert [each if type(each) is bytes else type(each) for each in results] == [
+            b"%d" % number if number % 3 else StateMachineFailed for number in range(12)
+        ]
+        assert "screen: ValueError: cannot redact this" in str(results[0])
+        assert await applied(caller) == [number for number in range(12) if number % 3]
+        assert "secret" not in cluster.nodes[await cluster.leader()].state_machine.numbers
+
+
+@pytest.mark.parametrize("kind", ["client", "leader", "follower"])
+def test_a_command_for_which_screening_fails_is_refused_by_itself(kind):
+    run(commands_among_those_that_fail_their_screening(kind), seed=1)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("edit", "scenario"),
@@ -278,6 +307,10 @@ def test_each_command_of_a_batch_succeeds_or_fails_by_itself(kind):
             Edit("replog.node.writes", "Writes.hand_on", "not numbers.session", "True"),
             a_client_behind_a_follower_gives_up,
         ),
+        (
+            Edit("replog.replica.proposals", "Proposals._append", "return failure.with_traceback(None)", "pass"),
+            lambda: commands_among_those_that_fail_their_screening("leader"),
+        ),
     ],
     ids=[
         "renewals queue",
@@ -287,6 +320,7 @@ def test_each_command_of_a_batch_succeeds_or_fails_by_itself(kind):
         "a new leader forgets",
         "a former leader resends",
         "a follower resends",
+        "an unscreened command is logged",
     ],
 )
 def test_the_scenarios_find_a_mutant(edit, scenario):
