@@ -296,7 +296,7 @@ def test_a_command_for_which_screening_fails_is_refused_by_itself(kind):
             lambda: deletions_among_refused_writes("client"),
         ),
         (
-            Edit("replog.node.own_commands", "OwnCommands._pass_to_inbox", "client._sessions.has_abandoned", "False"),
+            Edit("replog.node.own_commands", "OwnCommands._pass_to_inbox", "client.has_abandoned_commands", "False"),
             a_command_that_is_given_up_and_arrives_late,
         ),
         (
