@@ -48,7 +48,11 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 _REAL = tuple(str(Path(__file__).parent / name) for name in ("integration", "fault"))
 _ON_THE_REAL_CLOCK = tuple(str(Path(__file__).parent / name) for name in ("performance", "fault", "containers", "soak"))
-_LONG = tuple(Path(__file__).parent / "simulation" / name for name in ("audit", "disks", "joining"))
+_LONG = tuple(
+    Path(__file__).parent / "simulation" / name
+    for name in ("audit", "disks", "events", "joining", "liveness", "restore", "rollout")
+)
+"""Their tests each simulate a cluster for a second or more. The gate has a selection of them."""
 
 
 @pytest.fixture(autouse=True)
