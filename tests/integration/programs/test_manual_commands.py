@@ -65,6 +65,8 @@ ELSEWHERE = {
     "events discard-dead-letters": "unit/cli/test_events.py",
     "events read": "unit/cli/test_events.py",
     "accept": "integration/programs/test_accept.py",
+    "locks list": "docs/test_example_shop.py",
+    "locks evict": "docs/test_example_shop.py",
     "wal bench": "unit/cli/test_wal_bench.py",
 }
 COMPLETED = [
