@@ -98,9 +98,7 @@ def refused_as_busy(address: str, context: ssl.SSLContext) -> int:
     """Requests and connections that the node had no room for."""
     with urllib.request.urlopen(f"https://{address}/metrics", timeout=20, context=context) as answer:
         lines = answer.read().decode()
-    found = re.findall(
-        r"^replog_(?:requests_refused|connections_closed)_for_room(?:_total)? (\d+)", lines, re.MULTILINE
-    )
+    found = re.findall(r"^replog_(?:requests_refused_for_quota|connections_shed)_total (\d+)", lines, re.MULTILINE)
     assert len(found) == 2
     return sum(map(int, found))
 
