@@ -32,7 +32,7 @@ from tests.docs.test_documentation import PAGES
 
 pytestmark = pytest.mark.long
 
-SAMPLE_MODULES = {"flags", "shop", "stock", "tickets", "visits"}
+SAMPLE_MODULES = {"flags", "shop", "stock", "tickets", "visits", "web"}
 """Modules that a page tells the reader to create."""
 
 
