@@ -175,7 +175,7 @@ class Draws(replog.Replicated):
 
     @replog.command
     def draw(self) -> str:
-        self.winner = next(iter(self.names))
+        self.winner = next(iter({*self.names}))  # the state's own set is sorted, but this one is plain
         return self.winner
 
     @replog.query
@@ -229,7 +229,7 @@ class Tickets(replog.Replicated):
 def test_a_command_that_draws_by_itself_raises_and_changes_nothing() -> None:
     with cluster(Tickets) as servers:
         with pytest.raises(
-            TypeError, match=r"Tickets\.draw does not do the same .* Tickets\.numbers became \[0.*random"
+            TypeError, match=r"Tickets\.draw does not do the same .* clock or randomness\. Use replog\.now"
         ):
             servers.call(Tickets().draw)
 
@@ -266,7 +266,8 @@ def test_the_tests_of_the_page_pass_as_they_stand_there(tmp_path: Path) -> None:
     docs = ROOT / "docs"
     for page, names in (("embedding.md", ["flags.py"]), ("reference/testing.md", ["test_flags.py", "test_lock.py"])):
         blocks = re.findall(r"```python\n(.*?)```", (docs / page).read_text(encoding="utf-8"), re.DOTALL)
-        for name, block in zip(names, blocks, strict=False):
+        standalone = (block for block in blocks if "TestClient" not in block)  # that one needs the example
+        for name, block in zip(names, standalone, strict=False):
             (tmp_path / name).write_text(block)
 
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
