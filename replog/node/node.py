@@ -320,6 +320,7 @@ class Node(EmbeddedAccess):
 
         - `CommandFailed`: the command was committed, and `apply` raised.
         - `ProposalTooLarge`, `Busy`, `Unavailable`, `DiskFull`: nothing was appended.
+        - `StateMachineFailed`: the state machine's `screen` failed, and nothing was appended.
         - `OutcomeUnknown`: the command may or may not be committed, as after a timeout.
         - `NodeStopped`: this node is not serving.
         """
