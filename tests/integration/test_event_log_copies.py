@@ -14,6 +14,7 @@ from replog.events import EventLog, segments, store
 from replog.filesystem import OsFileSystem
 from replog.replica.snapshots.coordinator import Snapshots
 from replog.restore import plan_restore, restore_node
+from tests.integration.cluster_of_nodes import until
 from tests.unit.events.support import embedded_node
 
 SEGMENT = 65_536
@@ -34,9 +35,11 @@ def replog(*arguments):
     subprocess.run([sys.executable, "-m", "replog_program", *map(str, arguments)], check=True, timeout=120)
 
 
-async def fill(node):
-    for first in range(0, len(RECORDS), 50):
-        await EventLog(node).append_batch([("a", each) for each in RECORDS[first : first + 50]])
+async def fill(node, records=RECORDS):
+    """Append the records, and wait for the flush in the background that puts them into files."""
+    for first in range(0, len(records), 50):
+        await EventLog(node).append_batch([("a", each) for each in records[first : first + 50]])
+    await until(lambda: sum(each.size_bytes for each in node.state_machine.state_files()) > 1000 * len(records))
 
 
 def stored_bytes(directory, pattern):
@@ -66,14 +69,19 @@ async def test_neither_a_backup_nor_its_restore_stores_a_second_copy(tmp_path):
     assert len(list(tmp_path.glob("new/state_machine.discarded/**/*.wal"))) <= 1, "expired files would keep their space"
 
 
-async def test_a_corrupt_file_does_not_enter_a_backup(tmp_path):
+@pytest.mark.parametrize(
+    ("count", "message"),
+    [(100, "01.wal is corrupt"), (800, "'1-0' is corrupt")],
+    ids=["records are copied", "files are listed"],
+)
+async def test_a_corrupt_file_does_not_enter_a_backup(tmp_path, count, message):
     async with node_in(tmp_path / "old") as node:
-        await fill(node)
+        await fill(node, RECORDS[:count])
         path = min(tmp_path.glob("old/state_machine/*/records/*.wal"))
         with path.open("r+b") as file:
             file.write(path.read_bytes()[:500] + b"corrupt")
 
-        with pytest.raises(Unavailable, match="'1-0' is corrupt"):
+        with pytest.raises(Unavailable, match=message):
             await node.create_backup(tmp_path / "copy.rbk")
         assert not (tmp_path / "copy.rbk").exists()
 
