@@ -19,6 +19,7 @@ from replog.statemachine.hooks import hooks_of
 from replog.validation import parsing
 
 app = Commands()
+_ADDED: Final = "this code adds {}; a rollback must confirm that it discards those values"
 _LEFT_BEHIND: Final = (
     "the migration takes nothing from {}, so its stored value is discarded. To keep it, read it from the old object"
 )
@@ -99,6 +100,8 @@ def check(
             except (ReplogError, OSError) as error:
                 notes = [f"the code version in force cannot be read: {error}"]
             _print_notes([*notes, *(f"this code discards the values of {path}" for path in code.discarded)])
+            if code.added and not is_rollback:
+                _print_notes([_ADDED.format(", ".join(code.added))])
             _print_notes([*map(_LEFT_BEHIND.format, code.left_behind), *code.advice])
     errors = sum(each.is_error for each in findings)
     if request.as_json:

@@ -31,7 +31,7 @@ from replog.objects import moments
 from replog.objects.binding import name_in_cluster, named
 from replog.objects.calls import EXACT, encode, tag_of
 from replog.objects.encoding.conversion import Keeps, if_rounded, never
-from replog.objects.encoding.schema import widens
+from replog.objects.encoding.schema import differences, widens
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Trial, UpgradeFinding
 from replog.objects.evolution.migration_losses import lost_attributes
@@ -67,9 +67,10 @@ _UNRECORDED: Final = (
 )
 
 _DEPLOYABLE: Final = (
-    "A clean restart of each node deploys it, and keeps the acknowledged results. To check types and migrations"
-    " against those results too, run `replog snapshot take` and check again"
+    "If that is intended, a clean restart of each node deploys it, and keeps the acknowledged results. Types and"
+    " migrations are checked against those results only if `replog snapshot take` has preceded the check"
 )
+_FAILURES_SHOWN: Final = 3
 _DEPENDS_ON_DATA: Final = "This depends on the data, so check the data directory of each node instead"
 
 
@@ -81,6 +82,8 @@ class TrialMachine(ObjectMachine):
         self.trial = Trial()
         self.mistakes: dict[Tag, str] = {}
         """For each command, its first call that failed as if from a bug, and has no record."""
+        self.failures: dict[tuple[Tag, str], str] = {}
+        """The reason for each command and kind of error, since the replay last matched a record."""
         self.recorded_index: Index = 0
         self.restored: Snapshot | None = None
         self.code_label = ""
@@ -91,10 +94,18 @@ class TrialMachine(ObjectMachine):
         """Changes of behaviour, which are no obstacle to the deployment."""
         self.discarded: list[str] = []
         """The stored objects, attributes and fields that this code declares as removed."""
+        self.added: list[str] = []
+        """The objects, attributes and fields of this code that the cluster does not store yet."""
         self.advice: list[str] = []
         """The notes of `Code.advice`."""
         self.left_behind: list[str] = []
         """The stored attributes of previous classes from which the migrations take nothing."""
+
+    def note_changes(self, versions: Versions) -> None:
+        """Compare this code with what the cluster stores, for the notes of a check."""
+        self.discarded = list(discarded(self.code, versions))
+        self.added = list(_added(self, versions))
+        self.advice = self.code.advice(versions)
 
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
@@ -108,10 +119,12 @@ class TrialMachine(ObjectMachine):
         self.trial.has_replayed = True
         results = super().apply_batch(first_index, term, time, payloads)
         for index, (payload, result) in enumerate(zip(payloads, results, strict=True), first_index):
-            if index > self.recorded_index and type(result) is CommandError and result.kind != UnknownCall.__name__:
+            if isinstance(result, CommandError) and result.kind != UnknownCall.__name__:
                 tag = (tag_of(payload) or "").removesuffix(EXACT)
                 reason = readable(result.cause) if result.cause is not None else result.message
-                self.mistakes.setdefault(tag, f"at index {index} fails with {result.kind}: {reason}")
+                self.failures.setdefault((tag, result.kind), reason)
+                if index > self.recorded_index and type(result) is CommandError:
+                    self.mistakes.setdefault(tag, f"at index {index} fails with {result.kind}: {reason}")
         return results
 
     def advance(self, time: Time) -> None:
@@ -171,8 +184,7 @@ async def check_cluster(
             raise ConfigError("cluster", ",".join(addresses), allowed) from error
     findings = cluster_findings(machine, versions)
     if isinstance(machine, TrialMachine) and not any(each.is_error for each in findings):
-        machine.discarded = list(discarded(machine.code, versions))
-        machine.advice = machine.code.advice(versions)
+        machine.note_changes(versions)
     return findings
 
 
@@ -202,8 +214,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
         if not machine.versions.admitted:
             raise no_objects
         versions = machine.versions.copy()
-        machine.discarded = list(discarded(machine.code, versions))
-        machine.advice = machine.code.advice(versions)
+        machine.note_changes(versions)
         problems += _lost_writes(machine)
         if machine.restored is not None:
             problems += _rounded(machine, machine.restored, if_rounded)
@@ -266,9 +277,26 @@ class _TrialReplay(Replay):
         except ReplayDiverged as error:
             if not (self._application.code.has_other_code and is_running(self._directory)):
                 raise
-            self._machine.notes.append(f"behaviour changes: {str(error).removesuffix(self.remedy)}{_DEPLOYABLE}")
+            difference, failures = str(error).removesuffix(self.remedy), self._describe_failures(index)
+            self._machine.notes.append(f"behaviour changes: {difference}{failures}{_DEPLOYABLE}")
             self._machine.recorded_index = INDEX_MAX  # later commands may fail as a consequence
             self.skip_to(INDEX_MAX)
+        self._machine.failures.clear()
+
+    def _describe_failures(self, index: Index) -> str:
+        """A record covers many commands, so some of these may have failed with the old code too."""
+        failures = self._machine.failures if self.outcomes_match_at < index else {}
+        described = [f"{name_of(tag)} fails there with {kind}: {why:.200}" for (tag, kind), why in failures.items()]
+        return f"With this code, {'; '.join(described[:_FAILURES_SHOWN])}. " if described else ""
+
+
+def _added(machine: ObjectMachine, versions: Versions) -> Iterator[str]:
+    for name, lineage in machine.code.lineages.items():
+        if (stored := versions.stored(lineage.names)) is None:
+            yield name
+        elif stored.state is not None:
+            found = differences(stored.state, lineage.holding(stored).schema.state, stored.name)
+            yield from (each.path for each in found if each.kind in ("added", "required"))
 
 
 def _lost_writes(machine: TrialMachine) -> Iterator[str]:

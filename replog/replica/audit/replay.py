@@ -109,7 +109,7 @@ class Replay(Audit):
             self._marks.popleft()
         self.stop = self._marks[0].index if self._marks else INDEX_MAX
         # An error names the entries after the last mark that has matched.
-        self._outcomes_match_at = self._state_matches_at = index
+        self.outcomes_match_at = self._state_matches_at = index
 
     def at_stop(self, index: Index, time: Time) -> None:
         """Compare the state with the mark at `index`. Raises `ReplayDiverged` if they differ."""
@@ -128,8 +128,8 @@ class Replay(Audit):
         if recorded_tally.since == tally.since and recorded_tally.total != tally.total:
             outcome = "result" if self._application.compares_results else "outcome"
             difference = f"a command has another {outcome}"
-            raise refusal(self._outcomes_match_at + 1, mark.index, difference, remedy=self.remedy)
-        self._outcomes_match_at = mark.index
+            raise refusal(self.outcomes_match_at + 1, mark.index, difference, remedy=self.remedy)
+        self.outcomes_match_at = mark.index
 
     def _check_state(self, mark: Mark) -> None:
         application = self._application

@@ -148,11 +148,35 @@ async def test_a_body_that_replays_differently_needs_a_clean_stop_and_a_new_vers
     running, crashed = node.config.directory, str(shutil.copytree(node.config.directory, tmp_path / "crashed"))
 
     assert await asyncio.to_thread(run, ["check", *objects, "--strict", "--data-dir", running]) == 0
-    assert re.match(f"note: behaviour changes: .*{says}.*A clean restart", capsys.readouterr().err)
+    assert re.match(f"note: behaviour changes: .*{says}.*a clean restart", capsys.readouterr().err)
     assert check_upgrade(",".join(objects), data_dir=running) == []
     for arguments in ([crashed], [running, "--code-version", node.status().code_version.split()[0]]):
         assert await asyncio.to_thread(run, ["check", *objects, "--data-dir", *arguments]) == 1
         assert says in capsys.readouterr().out
+
+
+async def test_the_note_on_another_outcome_names_the_call_that_fails(node, capsys):
+    record, index = OutcomesFile(OS_FILE_SYSTEM, node.config.directory), node.applied_index
+    await until(lambda: any(mark.index >= index for mark in record.load()))
+    objects = f"Store={__name__}:Refusing", "post=replog.objects:Queue[str]"
+
+    assert await asyncio.to_thread(run, ["check", *objects, "--data-dir", node.config.directory]) == 0
+
+    assert "With this code, Store.sell fails there with LookupError: sold out." in capsys.readouterr().err
+
+
+class Rated(Store):
+    def __init__(self) -> None:
+        super().__init__()
+        self.stars: int = 0
+
+
+async def test_a_note_names_the_additions_that_a_rollback_would_delete(node, capsys):
+    objects = f"Store={__name__}:Rated", "post=replog.objects:Queue[str]", "later=replog.objects:Queue[str]"
+
+    for target in (["--data-dir", node.config.directory], ["--endpoints", node.bound_address]):
+        assert await asyncio.to_thread(run, ["check", *objects, *target]) == 0
+        assert "note: this code adds Store.stars, later; a rollback must" in capsys.readouterr().err
 
 
 async def test_migrations_are_tried_on_the_data_of_a_directory_that_stays_as_it_is(node, tmp_path):
