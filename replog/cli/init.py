@@ -226,9 +226,9 @@ def _describe(deployment: Deployment, environment: Environment, report: dict[str
     what = "the key-value store" if hosted == KEY_VALUE else hosted
     if (listed := inventory.read(home, environment)) is not None:
         start = [
-            "To bring the data of a cluster on this machine there, run: replog compose move",
-            "Otherwise, unless it runs there already, start it with: replog compose up",
-            "If it runs, deploy this clone with: replog compose upgrade",
+            "To start it, run: replog compose up",
+            "If it runs already, deploy this clone with: replog compose upgrade",
+            "To start it with the data of a cluster on this machine, run: replog compose move",
         ]
         if environment.name:
             start = [f"Unless it runs there already, start it with: replog compose{environment.option} up"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replog.deploy import applications, pin
 from replog.deploy.history import History
 from replog.deploy.one_host import OneHost
-from replog.deploy.release import record_start
+from replog.deploy.release import record_start, show_verdict
 from replog.deploy.trial import check_own_files
 
 
@@ -23,7 +23,9 @@ def up(cluster: OneHost) -> None:
     for node in cluster.current_nodes():
         cluster.wait_until_ready(node)
     if is_new:
-        record_start(cluster, is_built=is_built)
+        release = record_start(cluster, is_built=is_built)
+        cluster.show_status()
+        show_verdict(cluster, release)
     else:
         applications.wait_until_healthy(cluster)
-    cluster.show_status()
+        cluster.show_status()

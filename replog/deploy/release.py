@@ -44,6 +44,10 @@ def deploy(cluster: Cluster, history: History, release: Release, remedy: str, *,
     _finish(cluster, history, release)
     cluster.remedy = ""
     cluster.show_status(cluster.current_nodes()[0])
+    show_verdict(cluster, release)
+
+
+def show_verdict(cluster: Cluster, release: Release) -> None:
     services = ", ".join([*cluster.current_nodes(), *cluster.applications()])
     cluster.host.say(f"Finished {release.title}. These are healthy: {services}.")
 
@@ -108,7 +112,7 @@ def prepare_start(cluster: Cluster) -> History:
     return history
 
 
-def record_start(cluster: Cluster, *, is_built: bool, event: str = "") -> None:
+def record_start(cluster: Cluster, *, is_built: bool, event: str = "") -> Release:
     """Give the application the release with which all nodes have just started, and record that.
 
     `event` describes a restore or a recovery, and is empty for a founding.
@@ -123,3 +127,4 @@ def record_start(cluster: Cluster, *, is_built: bool, event: str = "") -> None:
         applications.replace(cluster, LogKeeper(cluster, history, release.number))
     finally:  # the nodes have it in any case, and a repetition would replace their data again
         _finish(cluster, history, release)
+    return release

@@ -260,7 +260,7 @@ def _write_local_files(host: Host, home: Path) -> dict[str, str]:
     outcomes = {}
     for path, text in {
         home / layout.LOCAL / ".gitignore": "*\n",
-        home / layout.SECRETS: "# Variables for the nodes that must stay out of git, such as S3 credentials.\n",
+        home / layout.SECRETS: "# Secrets as NAME=VALUE, such as S3 credentials. They stay out of git.\n",
     }.items():
         outcomes[str(path)] = "kept" if path.exists() else "created"
         if not path.exists():

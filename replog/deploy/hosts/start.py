@@ -12,11 +12,12 @@ from typing import Final
 
 from replog.deploy import env_file
 from replog.deploy.cluster import HEALTHCHECK, THREE
+from replog.deploy.history import Release
 from replog.deploy.host import Failure, Streams
 from replog.deploy.hosts.catch_up import at_current_release
 from replog.deploy.hosts.cluster import SeveralHosts
 from replog.deploy.one_host import PROJECT_VARIABLE
-from replog.deploy.release import record_start
+from replog.deploy.release import record_start, show_verdict
 from replog.deploy.scaling import reset, start_voter
 from replog.deploy.start_lock import is_locked, unlock
 from replog.deploy.trial import check_own_files
@@ -34,8 +35,10 @@ _FOUND: Final = f"""
 
 def up(cluster: SeveralHosts, *, may_be_empty: bool = False) -> None:
     with at_current_release(cluster):
-        contact = _start(cluster, may_be_empty=may_be_empty)
+        contact, first_release = _start(cluster, may_be_empty=may_be_empty)
     cluster.show_status(contact)
+    if first_release is not None:
+        show_verdict(cluster, first_release)
     if cluster.problems:
         raise Failure(
             f"{', '.join(cluster.problems)} could not be reached."
@@ -43,8 +46,8 @@ def up(cluster: SeveralHosts, *, may_be_empty: bool = False) -> None:
         )
 
 
-def _start(cluster: SeveralHosts, *, may_be_empty: bool) -> str:
-    """Returns a node that knows the leader."""
+def _start(cluster: SeveralHosts, *, may_be_empty: bool) -> tuple[str, Release | None]:
+    """Returns a node that knows the leader, and the release if this has founded the cluster."""
     holders = cluster.nodes_with_data()
     contact, is_resumed = cluster.find_contact(), is_locked(cluster)
     # With a leader, the procedure has either changed no data yet, or has only the others to add.
@@ -71,14 +74,15 @@ def _start(cluster: SeveralHosts, *, may_be_empty: bool) -> str:
             f"warning: the cluster lacks {', '.join(left_out)}. Fetch the current {cluster.file} from git; if yours"
             f" is current, run: {cluster.program} scale 5"
         )
-    cluster.equip(nodes, is_checked=is_new)
+    if is_new:
+        nodes.remove(contact)  # the founder runs, and all are equipped
+    else:
+        cluster.equip(nodes)
     if is_resumed:
         unlock(cluster)
     start_members(cluster, contact, nodes, members, is_resumed=is_resumed)
     cluster.remedy = ""
-    if is_new:
-        record_start(cluster, is_built=True)
-    return contact
+    return contact, record_start(cluster, is_built=True) if is_new else None
 
 
 def no_leader(cluster: SeveralHosts, holders: Sequence[str]) -> str:

@@ -36,6 +36,16 @@ def revoked(shop):
     return set(read_revoked(str(shop.world.directory / "alpha/store/certificates/node1/revoked.txt")))
 
 
+def test_the_first_start_lists_each_step_once_and_ends_with_its_verdict(new_operator):
+    add_service("web")
+
+    done = new_operator.attempt("up")
+
+    lines = (done.err + done.out).splitlines()
+    assert (lines.count("Checking the certificates."), lines.count("Starting node1 on alpha.")) == (1, 1)
+    assert lines[-1] == "Finished release 1. These are healthy: node1, node2, node3, web."
+
+
 def test_callers_follow_the_nodes_in_an_upgrade_and_precede_them_in_a_rollback(shop):
     assert shop.deploy("second").count("These are healthy: node1, node2, node3, web.") == 1
     shop("rollback")
