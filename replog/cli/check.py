@@ -65,6 +65,7 @@ def check(
     Notes go to standard error, and never affect the exit code.
     """
     from replog.objects.evolution.compatibility import UpgradeFinding
+    from replog.objects.evolution.remedies import unknown_discard
     from replog.server.upgrade_check import check_cluster, check_directory, trial_machine
 
     label, name = label.strip(), ",".join(machine)
@@ -94,6 +95,7 @@ def check(
                 code, where.addresses, cluster_id=where.cluster_id, tls=where.tls, timeout=request.timeout
             )
             findings = asyncio.run(checking)
+        _print_notes([*map(unknown_discard, code.unknown_discards)])
         if not any(each.is_error for each in findings):  # the notes say how to deploy
             try:
                 notes = code.notes or _version_notes(code, label, name, data_dir, request)

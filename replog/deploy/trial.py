@@ -27,6 +27,7 @@ _LIST_BACKUPS: Final = r"""
 """Prints the location of a backup that needs credentials, and fails unless it can read it."""
 _OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER", "REPLOG_CERTIFICATES")
 _DISCARDABLE: Final = re.compile(r"add '([^']+)' to the setting `discard`")
+_UNKNOWN_DISCARD: Final = re.compile(r"note: `discard` names '([^']+)'")
 _RESEMBLANCE: Final = 0.7
 
 
@@ -39,15 +40,34 @@ def check_release(cluster: Cluster, *, checks: bool, is_rollback: bool = False) 
     node = next(filter(cluster.is_ready, nodes), nodes[0])
     cluster.host.say(f"Checking the release against the data of {node}.")
     result = run_check(cluster, node, checks=checks, is_rollback=is_rollback)
-    if output := result.output.rstrip():
+    output = result.output.rstrip()
+    if cluster.is_generated and not result.has_succeeded:
+        output = _advise_discarding(cluster, output, is_rollback=is_rollback)
+    if output:
         cluster.host.say(output, stderr=not result.has_succeeded)
-    if not result.has_succeeded and cluster.is_generated and (paths := _DISCARDABLE.findall(output)):
-        value = shlex.quote(",".join(dict.fromkeys(filter(None, [cluster.discard, *paths]))))
-        cluster.remedy += f". To delete that data, repeat this command with --discard {value}"
     result.checked()
+    if cluster.discard and (unknown := _UNKNOWN_DISCARD.findall(output)):
+        raise Failure(f"there is nothing to discard at {', '.join(unknown)}; correct that, or leave it out")
     if checks:
         _check_backup_access(cluster, node)
     cluster.check_can_start(nodes)
+
+
+def _advise_discarding(cluster: Cluster, output: str, *, is_rollback: bool) -> str:
+    """Put `--discard` into the remedy, and return the output of the check without its own advice.
+
+    That is for a user who sets the variable by hand, or who can edit the code. A rollback cannot.
+    """
+    if not (needed := _DISCARDABLE.findall(output)):
+        return output
+    unknown = _UNKNOWN_DISCARD.findall(output)
+    given = [each for each in cluster.discard.split(",") if each and each.partition("=")[0].strip() not in unknown]
+    value = shlex.quote(",".join(dict.fromkeys([*given, *needed])))
+    cluster.remedy += f". To delete that data, repeat this command with --discard {value}"
+    lines = [line for line in output.splitlines() if f" {DISCARD}=" not in line]
+    return "\n".join(
+        f"{line.partition('. ')[0]}." if is_rollback and _DISCARDABLE.search(line) else line for line in lines
+    )
 
 
 def run_check(cluster: Cluster, node: str, *, checks: bool, is_rollback: bool) -> Result:

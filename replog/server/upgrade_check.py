@@ -34,6 +34,7 @@ from replog.objects.encoding.conversion import Keeps, if_rounded, never
 from replog.objects.encoding.schema import differences, widens
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Trial, UpgradeFinding
+from replog.objects.evolution.history import absent, declared_removals
 from replog.objects.evolution.migration_losses import lost_attributes
 from replog.objects.evolution.repeatability import varying_defaults, varying_migrations
 from replog.objects.evolution.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
@@ -96,6 +97,8 @@ class TrialMachine(ObjectMachine):
         """The stored objects, attributes and fields that this code declares as removed."""
         self.added: list[str] = []
         """The objects, attributes and fields of this code that the cluster does not store yet."""
+        self.unknown_discards: list[str] = []
+        """The paths in the setting `discard` that can confirm nothing."""
         self.advice: list[str] = []
         """The notes of `Code.advice`."""
         self.left_behind: list[str] = []
@@ -183,8 +186,10 @@ async def check_cluster(
             allowed = "a cluster of replicated objects on this release; for an earlier one, check its data directory"
             raise ConfigError("cluster", ",".join(addresses), allowed) from error
     findings = cluster_findings(machine, versions)
-    if isinstance(machine, TrialMachine) and not any(each.is_error for each in findings):
-        machine.note_changes(versions)
+    if isinstance(machine, TrialMachine):
+        machine.unknown_discards = _unknown_discards(machine, versions)
+        if not any(each.is_error for each in findings):
+            machine.note_changes(versions)
     return findings
 
 
@@ -228,6 +233,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
     except (ApplicationOutdated, LocalFailure, StateMachineFailed) as error:
         problems += error.problems if isinstance(error, IncompatibleSchema) else [str(error)]
     versions = versions or machine.versions
+    machine.unknown_discards = _unknown_discards(machine, versions)
     found = [*map(UpgradeFinding, problems), *machine.code.findings(versions, machine.trial)]
     if versions.admitted and not versions.schemas:
         found.append(UpgradeFinding(_UNRECORDED, is_error=False))
@@ -297,6 +303,15 @@ def _added(machine: ObjectMachine, versions: Versions) -> Iterator[str]:
         elif stored.state is not None:
             found = differences(stored.state, lineage.holding(stored).schema.state, stored.name)
             yield from (each.path for each in found if each.kind in ("added", "required"))
+
+
+def _unknown_discards(machine: ObjectMachine, versions: Versions) -> list[str]:
+    """A member that already runs with the setting declares its paths as removed, so those count."""
+    removed = {*versions.deleted, *(path for each in versions.schemas.values() for path in declared_removals(each))}
+    paths = absent(machine.code.discard.keys() - removed, versions.states(), versions.renames)
+    for schema in (*versions.schemas.values(), machine.code.schema):
+        paths = absent(paths, {name: each.state for name, each in schema.objects.items()}, versions.renames)
+    return paths
 
 
 def _lost_writes(machine: TrialMachine) -> Iterator[str]:

@@ -34,6 +34,11 @@ def with_setting(problems: list[str], discarded: Mapping[str, str]) -> list[str]
     return [*problems, f"To roll back and delete all of that, start each node with REPLOG_DISCARD={shlex.quote(value)}"]
 
 
+def unknown_discard(path: str) -> str:
+    """The note on a path in the setting `discard` that is probably misspelt."""
+    return f"`discard` names {path!r}, which neither the cluster nor this code has"
+
+
 def missing(path: str) -> str:
     """The message for a stored attribute, field or parameter that the code lacks."""
     owner, _, name = path.rpartition(".")

@@ -179,6 +179,19 @@ async def test_a_note_names_the_additions_that_a_rollback_would_delete(node, cap
         assert "note: this code adds Store.stars, later; a rollback must" in capsys.readouterr().err
 
 
+class Unvisited(Careless):
+    put = Store.put
+
+
+@pytest.mark.parametrize(("discard", "code"), [("Store.visit", 1), ("Store.visits,Store.visit", 0)])
+async def test_a_note_names_a_misspelt_path_in_discard(node, capsys, discard, code):
+    objects = f"Store={__name__}:Unvisited", "post=replog.objects:Queue[str]"
+
+    for target in (["--data-dir", node.config.directory], ["--endpoints", node.bound_address]):
+        assert await asyncio.to_thread(run, ["check", *objects, "--rollback", "--discard", discard, *target]) == code
+        assert re.findall("note: `discard` names '(.*)'", capsys.readouterr().err) == ["Store.visit"]
+
+
 async def test_migrations_are_tried_on_the_data_of_a_directory_that_stays_as_it_is(node, tmp_path):
     class Inverted(Store):
         @replog.migration(2)

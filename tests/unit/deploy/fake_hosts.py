@@ -355,8 +355,12 @@ class Daemon:
         match words:
             case ["-euc", _, "check", "yes", *_] if image == self.world.rejected:
                 raise Failure("the code cannot read the data")
-            case ["-euc", _, "check", "yes", *_] if image == self.world.lacking and "REPLOG_DISCARD" not in variables:
-                raise Failure(remedies.missing("Shop.promos"))
+            case ["-euc", _, "check", "yes", *_]:
+                paths = dict.fromkeys(filter(None, variables.get("REPLOG_DISCARD", "").split(",")), "")
+                notes = [f"note: {remedies.unknown_discard(each)}" for each in paths if each != "Shop.promos"]
+                if image == self.world.lacking and "Shop.promos" not in paths:
+                    raise Failure("\n".join([*notes, *remedies.with_setting([remedies.missing("Shop.promos")], paths)]))
+                return "\n".join(notes)
             case ["-c", script] if "backup list" in script:
                 return self.list_backups(variables)
             case ["-euc", _, "found", member] | ["backup", "restore", _, "--initial-members", member, *_]:
