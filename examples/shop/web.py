@@ -107,7 +107,7 @@ async def put_price(client: Client, item: str, cents: Annotated[int, Query(ge=0,
 async def order(
     client: Client, item: str, idempotency_key: Annotated[str | None, Header(pattern=r"^[\w-]{1,200}$")] = None
 ) -> dict[str, int]:
-    """A retry with the same key gets the same number, from any worker.
+    """For ten minutes, a retry with the same key gets the same number, from any worker.
 
     If your shop has accounts, put the customer's id before the key.
     """

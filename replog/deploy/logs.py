@@ -52,7 +52,10 @@ def _selection(cluster: Cluster, names: Sequence[str], known: Sequence[str]) -> 
     selected = set() if names else set(known)
     for name in names:
         of_service = {each for each in known if each == name or re.fullmatch(rf"{re.escape(name)}(\.\d+)?(@.*)?", each)}
-        selected |= of_service or {cluster.node_called(name)}
+        try:
+            selected |= of_service or {cluster.node_called(name)}
+        except Failure:
+            raise Failure(f"there is no log of {name}. There are those of {', '.join(sorted({*known}))}") from None
     return selected
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from replog.deploy import env_file, release_secrets
+from replog.deploy import env_file, git, release_secrets
 from replog.deploy.cluster import Cluster
 from replog.deploy.containers import data_mount
 from replog.deploy.history import IMAGES_KEPT, History, Release
@@ -41,10 +41,12 @@ def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
         cluster.host.say(
             f"To read the logs of release {undone.number}: {cluster.program} logs --release {undone.number}"
         )
-    if edited := _differences(cluster, files):
+    head = git.head(cluster.host)
+    has_other_code = head.id and (head.is_dirty or head != git.Commit(target.commit, target.is_dirty))
+    if edited := [*([f"the code of commit {head.label}"] if has_other_code else []), *_differences(cluster, files)]:
         cluster.warn(
-            f"the files of release {target.number} differ from {' and '.join(edited)}. Revert that, or the next"
-            " upgrade deploys it again"
+            f"warning: your clone differs from release {target.number}: {'; '.join(edited)}. The next upgrade deploys"
+            " that, so correct or revert it first"
         )
 
 

@@ -38,13 +38,13 @@ def replace_nodes(cluster: Cluster, remedy: str, keeper: LogKeeper | None = None
             f"warning: without {', '.join(cluster.problems)}, the cluster tolerates no failure. Writes pause while a"
             " node restarts, and stop if it does not start again"
         )
-    cluster.remedy = f"some nodes may have the change already, and one may be stopped. {remedy}"
+    cluster.remedy = partly = f"some nodes may have the change already. {remedy}"
     # Nodes that are down come first and together: replacing them costs nothing, and a majority may
     # need all of them.
     if down:
-        former, cluster.remedy = cluster.remedy, f"{cluster.remedy}. {_way_past(cluster, down)}"
+        cluster.remedy = f"{_while_replacing(down, remedy)}. {_way_past(cluster, down)}"
         _replace(cluster, down, keeper)
-        cluster.remedy = former
+        cluster.remedy = partly
     # A stuck voter is next: no write needs it, and the deployment may be what gives it more space.
     stuck = cluster.report(nodes[0]).get("stuck_voters", ())
     for node in sorted(nodes, key=lambda node: node not in stuck):
@@ -54,10 +54,16 @@ def replace_nodes(cluster: Cluster, remedy: str, keeper: LogKeeper | None = None
                 raise Failure(f"{other} is not ready, so {node} keeps running")
         if node not in down:
             _check_is_dispensable(cluster, node, tries=_CATCH_UP_SECONDS)
+        cluster.remedy = _while_replacing([node], remedy)
         _replace(cluster, [node], None if node in down else keeper)
+        cluster.remedy = partly
     cluster.remedy = ""
     if cluster.problems:
         cluster.warn(f"warning: {', '.join(cluster.problems)} did not get this release. {cluster.way_to_catch_up()}")
+
+
+def _while_replacing(nodes: Sequence[str], remedy: str) -> str:
+    return f"some nodes may have the change already, and {', '.join(nodes)} may be stopped. {remedy}"
 
 
 def _way_past(cluster: Cluster, down: Sequence[str]) -> str:

@@ -23,7 +23,7 @@ def _upgrade_checkout(cluster: Cluster, *, builds: bool, checks: bool) -> None:
     check_own_files(cluster)
     with cluster.new_image() if builds else nullcontext():
         check_release(cluster, checks=checks)
-    remedy = "If the change has caused this failure, correct or revert it. Otherwise repeat the command"
+    remedy = "If the change is at fault, correct or revert it. Otherwise repeat the command"
     replace_nodes_first(cluster, remedy)
     cluster.show_status(cluster.current_nodes()[0])
 
@@ -47,10 +47,7 @@ def upgrade(cluster: Cluster, confirmed: Confirmed | None = None, *, builds: boo
     with cluster.new_image() if builds else nullcontext():
         check_release(cluster, checks=checks)
     release = history.add(history.with_next_files(history.for_next_image(attempt, is_built=builds), files))
-    remedy = (
-        f"If the change has caused this failure, run `{cluster.program} rollback`, or correct it."
-        " Otherwise repeat the command"
-    )
+    remedy = f"If the change is at fault, run `{cluster.program} rollback`, or correct it. Otherwise repeat the command"
     deploy(cluster, history, release, remedy, checks=checks, is_back=False)
 
 

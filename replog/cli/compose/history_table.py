@@ -35,7 +35,7 @@ def print_history(releases: Sequence[Release], kept_images: Collection[str], *, 
             action = each.event or (f"rollback to {each.returns_to}" if each.returns_to else "")
             notes = [*filter(None, [each.outcome, action])]
             notes += ["image deleted"] if each.image and each.image not in kept_images else []
-            commit = (each.commit[:10] or "-") + (" dirty" if each.is_dirty else "")
+            commit = (each.commit[:12] or "-") + (" dirty" if each.is_dirty else "")
             table.add_row(
                 str(each.number), each.time[:19].replace("T", " "), each.operator or "-", commit, ", ".join(notes)
             )

@@ -101,6 +101,8 @@ def _write_environment(host: Host, home: Path, listed: Inventory, service_port: 
             text = (_TEMPLATES / template).read_text(encoding="utf-8")
             host.append(str(home / name), re.sub(r"@\w+@", lambda found: values[found[0]], text))
     if not (secrets := home / environment.secrets_file).exists():
-        host.create_private(str(secrets), f"# The secrets of {environment.name}, as NAME=VALUE. They stay out of git.\n")
+        host.create_private(
+            str(secrets), f"# The secrets of {environment.name}, as NAME=VALUE. They stay out of git.\n"
+        )
         outcomes[str(secrets)] = "created"
     return outcomes

@@ -46,6 +46,10 @@ def test_the_first_start_lists_each_step_once_and_ends_with_its_verdict(new_oper
     assert lines[-1] == "Finished release 1. These are healthy: node1, node2, node3, web."
 
 
+def test_a_misspelt_name_of_a_log_is_answered_with_the_services_too(shop):
+    assert "there is no log of wbe. There are those of node1, node2, node3, web@node1" in shop.refusal("logs wbe")
+
+
 def test_callers_follow_the_nodes_in_an_upgrade_and_precede_them_in_a_rollback(shop):
     assert shop.deploy("second").count("These are healthy: node1, node2, node3, web.") == 1
     shop("rollback")
@@ -97,7 +101,7 @@ def test_a_rollback_has_the_services_of_its_release(shop):
     shop.deploy("second")
     assert len(shop.world.applications("worker")) == 3
 
-    assert "differ from compose.hosts.yaml" in shop("rollback")
+    assert "differs from release 1: compose.hosts.yaml" in shop("rollback")
     shop("up")
 
     assert (shop.world.applications("worker"), len(shop.world.applications())) == ({}, 3)

@@ -100,7 +100,7 @@ def test_a_rollback_brings_back_the_settings_and_leaves_the_files(operator):
     operator("upgrade --no-build")
     edited = Path("replog.env").read_text()
 
-    assert "differ from replog.env" in operator("rollback")
+    assert "differs from release 1: replog.env" in operator("rollback")
     operator("replace gamma delta")
     operator("restore s3://bucket")
 
@@ -121,6 +121,38 @@ def test_a_confirmation_lasts_for_one_command(operator):
 
     assert (code_of(operator), discards(operator), operator.world.outages) == ("first", {None}, 0)
     assert not [path for path in operator.root.rglob("*") if path.is_file() and b"Shop.promos" in path.read_bytes()]
+
+
+def test_a_misspelt_confirmation_is_refused_and_not_advised(operator):
+    operator.deploy("second")
+    assert "nothing to discard at Shop.promo;" in operator.refusal("rollback --discard Shop.promo")
+    operator.world.lacking = "first"
+
+    refusal = operator.refusal("rollback --discard Shop.promo")
+
+    assert refusal.endswith("repeat this command with --discard Shop.promos\n")
+    assert "Shop.promos is stored, but the code does not have it.\n" in refusal
+    assert "REPLOG_DISCARD" not in refusal
+    assert code_of(operator) == "second"
+
+
+def test_a_rollback_warns_that_the_clone_still_has_the_bad_code(operator):
+    good = commit()
+    operator("upgrade")
+    Path("code").write_text("second")
+    bad = commit()
+    operator("upgrade")
+
+    assert f"differs from release 2: the code of commit {bad[:12]}." in operator("rollback")
+
+    subprocess.run(["git", "checkout", "--quiet", good], check=True)
+    assert "differs" not in operator("rollback")
+
+
+def test_an_unfinished_upgrade_names_the_node_that_may_be_stopped(operator):
+    Path("code").write_text("crashes")
+
+    assert "and node1 may be stopped" in operator.refusal("upgrade")
 
 
 def test_a_host_that_has_missed_a_confirmation_gets_it_and_then_all_lose_it(operator):
@@ -259,5 +291,5 @@ def test_an_edit_during_a_rollback_reaches_no_node(operator, monkeypatch):
 
     monkeypatch.setattr(SeveralHosts, "start", start_and_edit)
 
-    assert "differ from replog.env in REPLOG_LOG_LEVEL" in operator("rollback")
+    assert ": replog.env in REPLOG_LOG_LEVEL" in operator("rollback")
     assert set(operator.world.settings("REPLOG_LOG_LEVEL").values()) == {None}
