@@ -55,7 +55,8 @@ def _selection(cluster: Cluster, names: Sequence[str], known: Sequence[str]) -> 
         try:
             selected |= of_service or {cluster.node_called(name)}
         except Failure:
-            raise Failure(f"there is no log of {name}. There are those of {', '.join(sorted({*known}))}") from None
+            services = ", ".join(sorted({each.partition("@")[0] for each in known}))
+            raise Failure(f"there is no log of {name}. There are those of {services}") from None
     return selected
 
 

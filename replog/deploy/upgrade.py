@@ -59,6 +59,6 @@ def _next_files(cluster: Cluster, history: History, confirmed: Confirmed) -> Fil
     if change := release_secrets.describe_change(present.values, secrets):
         cluster.host.say(f"Among the secrets, this release {change}.")
     if kept := {name: value for name, value in secrets.items() if name not in own}:
-        cluster.host.say(f"It keeps {', '.join(kept)}, which {path} lacks. To remove one, pass --remove-secret NAME.")
+        cluster.host.say(f"The nodes keep {', '.join(kept)}, which {path} lacks. To remove one: --remove-secret NAME")
         cluster.complete_secrets_file(kept)
     return cluster.files_of_clone(secrets)

@@ -47,7 +47,7 @@ def test_the_first_start_lists_each_step_once_and_ends_with_its_verdict(new_oper
 
 
 def test_a_misspelt_name_of_a_log_is_answered_with_the_services_too(shop):
-    assert "there is no log of wbe. There are those of node1, node2, node3, web@node1" in shop.refusal("logs wbe")
+    assert "there is no log of wbe. There are those of node1, node2, node3, web\n" in shop.refusal("logs wbe")
 
 
 def test_callers_follow_the_nodes_in_an_upgrade_and_precede_them_in_a_rollback(shop):
