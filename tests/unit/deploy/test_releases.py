@@ -54,7 +54,7 @@ def test_the_history_has_each_commit_and_operator(operator, monkeypatch):
     ]
     assert found[-1]["operator"].startswith("operator's\x1b name on ")
     table = operator("history")
-    assert (f"{head[:10]} dirty" in table, "rollback to 2" in table, "\x1b" in table) == (True, True, False)
+    assert (f"{head[:12]} dirty" in table, "rollback to 2" in table, "\x1b" in table) == (True, True, False)
 
 
 def test_a_rollback_builds_nothing_and_a_repetition_goes_no_further(operator):

@@ -32,7 +32,7 @@ def test_a_file_adds_and_changes_secrets_and_removes_none(deployed):
     output = deployed("upgrade")
 
     assert secrets(deployed, "TOKEN", "KEY", "NEW") == ["current", "rotated", "n"]
-    assert ("adds NEW; changes KEY" in output, "keeps TOKEN" in output, "rotated" in output) == (True, True, False)
+    assert ("adds NEW; changes KEY" in output, "keep TOKEN" in output, "rotated" in output) == (True, True, False)
 
 
 @pytest.mark.parametrize("line", ["replace gamma delta", "restore s3://bucket"])
