@@ -112,7 +112,8 @@ class Certificates:
     def update(self, *, is_new_cluster: bool = False, revoked: Sequence[str] = (), ends_overlap: bool = False) -> None:
         """Issue and renew, and revoke the keys of the nodes in `revoked`, which have left.
 
-        Without the CA, this only warns of an expiry, unless a container lacks a certificate.
+        It returns once the running nodes have loaded the changes. Without the CA, it only warns of
+        an expiry, unless a container lacks a certificate.
         """
         if is_new_cluster:
             if not (self._authority / AUTHORITY_FILE).exists():
@@ -133,7 +134,8 @@ class Certificates:
         with tempfile.TemporaryDirectory() as directory:  # no node's key stays on this machine
             self._update_nodes(authority, Path(directory), revoked, [] if ends_overlap else self._superseded())
             self._update_clients(authority)
-            for_each(self._stations, lambda node: self._send(node, Path(directory, node)))
+            if any(for_each(self._stations, lambda node: self._send(node, Path(directory, node))).values()):
+                time.sleep(_RELOAD_SECONDS)
             self._applications.send(Path(directory))  # now that the nodes trust their CA
         if (left := authority.valid_until - datetime.now(UTC)) < RENEWED_BEFORE:
             self._host.say(f"warning: the CA expires {remaining(left)}; see `replog cert rotate`", stderr=True)
@@ -165,13 +167,12 @@ class Certificates:
         self.update()
 
     def drop_superseded(self) -> None:
-        """Stop trusting the former CA. Each step waits until the nodes have loaded the last one."""
+        """Stop trusting the former CA."""
         self.require_authority()
         if not (former := self._superseded()):
             return
         for ends_overlap in (False, True):  # all nodes trust the new CA before any presents it
             self.update(ends_overlap=ends_overlap)
-            time.sleep(_RELOAD_SECONDS)
         self._record(_REPLACED, (_line("dropped", each) for each in former))
         self.update(ends_overlap=True)
 
@@ -235,8 +236,10 @@ class Certificates:
                 stderr=True,
             )
 
-    def _send(self, node: str, directory: Path) -> None:
+    def _send(self, node: str, directory: Path) -> bool:
+        """Store the files that have changed, and return whether a running node must load any."""
         held, files = self._held[node], {}
+        may_run = KEY in held
         for name in _NAMES:
             if (path := directory / name).exists():
                 files[_LOCKED_KEY if name == KEY and _LOCKED_KEY in held else name] = path.read_bytes()
@@ -246,6 +249,7 @@ class Certificates:
         if changed := self._volumes[node].changed(files):
             self._host.say(f"Updating the certificates of {self._stations[node].name}.")
             self._volumes[node].store(changed)
+        return may_run and any(name not in _RECORDS for name in changed)
 
 
 def make_kept_directory(inventory: Inventory, home: Path = Path()) -> None:

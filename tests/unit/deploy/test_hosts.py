@@ -200,7 +200,8 @@ class Volume:
 
 
 @pytest.fixture
-def volumes():
+def volumes(monkeypatch):
+    monkeypatch.setattr("time.sleep", lambda _: None)
     made = {node: Volume(node) for node in THREE}
     certificates(made).update(is_new_cluster=True)
     return made

@@ -49,7 +49,6 @@ def _nodes_always_trust_each_other(clone, monkeypatch, volumes):
         return output
 
     monkeypatch.setattr(Volume, "shell", checked)
-    monkeypatch.setattr("time.sleep", lambda _: None)
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
@@ -130,3 +129,38 @@ def test_a_host_that_has_missed_a_replacement_does_not_bring_a_leaked_ca_back(vo
     getattr(certificates(all_nodes), step)()
 
     assert not any(accepts(each.directory, old) for each in present.values())
+
+
+def revoke_a_node(volumes):
+    certificates({node: volumes[node] for node in ("node1", "node2")}).update(revoked=["node3"])
+
+
+def drop_the_former_ca(volumes):
+    certificates(volumes).add_authority()
+    certificates(volumes).drop_superseded()
+
+
+@pytest.mark.parametrize(
+    "change", [lambda volumes: certificates(volumes).add_authority(), drop_the_former_ca, revoke_a_node]
+)
+def test_a_change_is_in_force_when_its_command_ends(volumes, monkeypatch, change):
+    """A node loads its files only while the command waits."""
+
+    def trust():
+        return [(Path(each.directory, "ca.crt").read_bytes(), each.revoked()) for each in volumes.values()]
+
+    loaded = [trust()]
+    monkeypatch.setattr("time.sleep", lambda _: loaded.append(trust()))
+
+    change(volumes)
+
+    assert loaded[0] != loaded[-1] == trust()
+
+
+def test_a_deployment_that_changes_no_certificate_does_not_wait(volumes, monkeypatch):
+    waits = []
+    monkeypatch.setattr("time.sleep", waits.append)
+
+    certificates(volumes).update()
+
+    assert not waits
