@@ -226,7 +226,7 @@ def test_from_a_class_to_a_restore(clones):
     assert project not in images.run("docker", "volume", "ls")
     first.shell(f"git clean -xdfq && replog init && replog compose setup {project}")
     first.prepare()
-    first.shell("replog compose restore /backups/last.rbk")
+    first.shell("replog compose restore /backups/last.rbk --identity ~/visits-backup.key")
     assert first.visit("home") == 5
 
 
@@ -290,9 +290,7 @@ def test_the_store_of_its_own_tutorial(clones):
     clone.prepare()
     clone.shell(start)
 
-    assert '{"value": "ann", "revision": 1}' in clone.shell(
-        commands("state-machines", "Deploy the example", position=1)
-    )
+    assert '{"value":"ann","revision":1}' in clone.shell(commands("state-machines", "Deploy the example", position=1))
 
     store, protocol = clone.directory / "store.py", clone.directory / "resp.py"
     with writing(ports, clone.directory / ".replog/client") as advance:
