@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -217,7 +218,13 @@ def extract_earlier(directory: Path, *paths: str) -> None:
 
 def build_earlier(directory: Path, current: str, tag: str) -> None:
     """The image `current` with the code of `EARLIER`, which is much faster than a full build."""
-    extract_earlier(directory, "replog", "replog_program.py")
+    pins = "cluster/requirements/image.txt"
+    extract_earlier(directory, "replog", "replog_program.py", pins)
+    earlier, present = (
+        dict(re.findall(r"(?m)^([\w.-]+)==(\S+)", (root / pins).read_text())) for root in (directory, ROOT)
+    )
+    if dropped := [f"{name}=={version}" for name, version in earlier.items() if name not in present]:
+        run(sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(directory), *dropped)
     run(sys.executable, "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", str(directory))
     container = run("docker", "create", "--env=PYTHONPATH=/opt/earlier", current).strip()
     try:
@@ -226,3 +233,4 @@ def build_earlier(directory: Path, current: str, tag: str) -> None:
         run("docker", "commit", container, tag, seconds=300)
     finally:
         run("docker", "rm", "--volumes", container)
+    run("docker", "run", "--rm", "--entrypoint=replog", tag, "serve", "--help")  # a missing library fails here
