@@ -112,8 +112,8 @@ class Certificates:
     def update(self, *, is_new_cluster: bool = False, revoked: Sequence[str] = (), ends_overlap: bool = False) -> None:
         """Issue and renew, and revoke the keys of the nodes in `revoked`, which have left.
 
-        It returns once the running nodes have loaded the changes. Without the CA, it only warns of
-        an expiry, unless a container lacks a certificate.
+        After a change, it gives the running nodes `_RELOAD_SECONDS` to load their files. Without
+        the CA, it only warns of an expiry, unless a container lacks a certificate.
         """
         if is_new_cluster:
             if not (self._authority / AUTHORITY_FILE).exists():
