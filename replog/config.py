@@ -135,7 +135,8 @@ class ClusterConfig:
     initial_members: Mapping[NodeId, str] = field(default_factory=dict)
     """The voters that bootstrap the cluster, as a mapping from node id to `host:port`.
 
-    It must be the same on all of them, and empty on a node that joins later. At most 7 voters.
+    A new cluster starts only once all of them are up. The setting must be the same on all of them,
+    and empty on a node that joins later. At most 7 voters.
     `join` and `expected_size` are an alternative that needs no list of node ids.
     """
     length_encoding: str = "uint32"

@@ -384,8 +384,8 @@ class RaftCore:
     def bootstrap(self) -> None:
         """Confirm that the cluster is new, so that an ordinary majority can elect a leader.
 
-        Call it once no member is known to have a log. Does nothing unless
-        `waits_for_initial_members`.
+        Call it only if you know that no member has a log. A timeout does not show that, so a
+        `replog.Node` never calls it. Does nothing unless `waits_for_initial_members`.
         """
         s = self._s
         if s.promised == ANYTHING:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
-from typing import Final
 
 from replog import history
 from replog.cluster_version import VERSION_14
@@ -28,9 +27,6 @@ from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Persist
 from replog.types import Membership, Term, Time
 
-BOOTSTRAP_TIMEOUTS: Final = 3
-"""How long an initial member waits for all others, in maximum election timeouts."""
-
 
 class Admission:
     """Decides which peers this node works with, and whether it is fenced. It does no I/O."""
@@ -49,7 +45,6 @@ class Admission:
         self._core = core
         capabilities = context.capabilities
         self._random_bits = random_bits
-        self._founding_tick = BOOTSTRAP_TIMEOUTS * context.cluster.election_timeout_ticks_max
         self.generation = 0
         """A counter that rises whenever open connections were accepted under an outdated decision.
         """
@@ -110,8 +105,6 @@ class Admission:
             and self.routes.confirm_seeds()
         ):
             identity.require_notes()
-        if core.waits_for_initial_members and now_ticks >= self._founding_tick and not identity.knows_cluster:
-            core.bootstrap()
         if self.leaders.refused:
             self.leaders.expire_refusals()
         if identity.is_contradicted:

@@ -8,9 +8,9 @@ Two rules here keep a cluster to one history:
 
 - **A committed entry is required.** A node that knows of one neither votes for a log that ends
   before it, nor campaigns with one. Such a log could win only if disks had lost data.
-- **Founding is the exception.** An empty node that has met a node with data requires a log of any
-  length in the same way. Otherwise it cannot tell a first start from a lost disk. So its vote
-  counts only in a unanimous election, until the initial members have had `BOOTSTRAP_TIMEOUTS`.
+- **Founding is unanimous.** An empty node that has met a node with data requires a log of any
+  length in the same way. Otherwise it cannot tell a first start from a lost disk, however long it
+  waits. So its vote counts only in an election in which all initial members agree.
 """
 
 from __future__ import annotations

@@ -8,7 +8,10 @@ from replog.replica.admission.identity import NODES_MAX, Identity
 from replog.replica.admission.readmission import Readmission
 from replog.replica.admission.table import Contact, Rule
 from replog.replica.context import ReplicaContext
+from replog.text.loggers import named_logger
 from replog.types import NodeId
+
+logger = named_logger("replog")
 
 _CONFLICT_MS: Final = 10_000
 """A conflict is reported for this long after the last contact with its node."""
@@ -28,13 +31,16 @@ class AdmissionStatus:
     """Remembers recent refusals, and explains why no election can take place."""
 
     def __init__(self, context: ReplicaContext, identity: Identity, readmission: Readmission) -> None:
+        self._node_id = context.node_id
         self._cluster = context.cluster
+        self._capabilities = context.capabilities
         self._core = context.core
         self._identity = identity
         self._readmission = readmission
         self._now_ticks = 0
         self._waited_ticks = 0
         """For how long this node has lacked both a leader, and data that it knows to exist."""
+        self._has_warned_of_absentees = False
         self._conflicts: dict[NodeId, tuple[int, str, str]] = {}
         """For each conflicting peer: the tick of the last contact, the rule, and the difference."""
         self._copies: dict[tuple[NodeId, str], tuple[int, str]] = {}
@@ -46,9 +52,24 @@ class AdmissionStatus:
         is_waiting = lacks_data and (core.leader is None or core.is_cut_off)
         self._waited_ticks = self._waited_ticks + now_ticks - self._now_ticks if is_waiting else 0
         self._now_ticks = now_ticks
+        if core.waits_for_initial_members and not self._has_warned_of_absentees and self._is_founding_overdue():
+            self._has_warned_of_absentees = True
+            logger.warning("%s: %s", self._node_id, self.bootstrap_pending())
+
+    def _is_overdue(self, ticks: int) -> bool:
+        return ticks >= REMEDY_TIMEOUTS * self._cluster.election_timeout_ticks_max
 
     def _once_overdue(self, remedy: str) -> str:
-        return remedy if self._waited_ticks >= REMEDY_TIMEOUTS * self._cluster.election_timeout_ticks_max else ""
+        return remedy if self._is_overdue(self._waited_ticks) else ""
+
+    def _absentees(self) -> list[NodeId]:
+        """The other initial members that have no connection to this node."""
+        others = self._cluster.initial_members.keys() - {self._node_id}
+        return sorted(node for node in others if not self._capabilities.is_connected(node))
+
+    def _is_founding_overdue(self) -> bool:
+        """Whether this node knows of no cluster, and has long lacked a member to found one with."""
+        return self._is_overdue(self._now_ticks) and not self._identity.knows_cluster and bool(self._absentees())
 
     def note_history(self, contact: Contact, rule: Rule | None) -> None:
         """Note the rule of `table.OF_HISTORY` that has refused the peer, or that none has."""
@@ -88,7 +109,15 @@ class AdmissionStatus:
                 "; if a majority has no data, see `replog recover DATA_DIR`; "
                 "to found a new cluster, stop all nodes and run `replog reset DATA_DIR --yes` on each"
             )
-        return "this data directory is empty: waiting for all of initial_members to confirm that the cluster is new"
+        message = "this data directory is empty: waiting for all of initial_members to confirm that the cluster is new"
+        if absentees := self._absentees():
+            message += f"; not connected: {', '.join(absentees)}"
+        if self._is_founding_overdue():
+            message += (
+                "; start every member, or, if the cluster has never run, "
+                "remove the missing ones from initial_members and restart the others"
+            )
+        return message
 
     def missing_commit(self) -> str:
         """A message if a committed entry that this log lacks may prevent an election."""

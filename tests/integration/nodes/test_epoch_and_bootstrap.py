@@ -5,13 +5,11 @@ the cluster that was recovered without them.
 from __future__ import annotations
 
 import asyncio
-from time import monotonic
 
 import pytest
 
 from replog.errors import NodeStopped
 from replog.raft.rules.membership import AddLearner
-from replog.replica.admission.admission import BOOTSTRAP_TIMEOUTS
 from replog.storage.changes import LogWrite
 from replog.storage.codec import encode_membership
 from replog.storage.entry_frames import EntryFrameCodec
@@ -62,7 +60,7 @@ async def test_a_wiped_majority_does_not_begin_anew_while_the_survivor_is_there(
             cluster.disks[name] = new_disk()
             await cluster.start(name)
 
-        await asyncio.sleep(election_seconds(cluster, BOOTSTRAP_TIMEOUTS + 3))
+        await asyncio.sleep(election_seconds(cluster, 6))
 
         assert not any(node.is_leader for node in cluster.nodes.values())
         for name in ("n1", "n2"):
@@ -73,21 +71,19 @@ async def test_a_wiped_majority_does_not_begin_anew_while_the_survivor_is_there(
 
 
 @pytest.mark.long
-async def test_a_majority_founds_the_cluster_when_the_others_do_not_come_and_they_join_it_later() -> None:
+async def test_a_majority_names_the_missing_member_and_founds_the_cluster_once_it_has_come() -> None:
     cluster = NodeCluster(3)
     for number, name in enumerate(cluster.names):
         cluster.disks[name].incarnation = number + 1
-    began = monotonic()
     try:
         for name in ("n1", "n2"):
             await cluster.start(name)
-        assert "waiting for all of initial_members" in cluster.nodes["n1"].not_ready_reason()
+        await until(lambda: "not connected: n3; start every member" in cluster.nodes["n1"].not_ready_reason())
+        assert not any(node.is_leader for node in cluster.nodes.values())
 
-        leader = await cluster.leader()
-
-        assert monotonic() - began >= election_seconds(cluster, BOOTSTRAP_TIMEOUTS)
-        await leader.propose(b"x")
         late = await cluster.start("n3")
+
+        await (await cluster.leader()).propose(b"x")
         await until(lambda: machine(late).commands == [b"x"] and not late.not_ready_reason())
     finally:
         await cluster.stop()

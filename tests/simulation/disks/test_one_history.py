@@ -154,19 +154,38 @@ async def wiped_founder_that_is_cut_off():
     await cluster.stop()
 
 
-async def wiped_majority_that_restarts_alone():
+async def wiped_majority_whose_survivor_is_down():
     async with cluster_of() as cluster:
         survivor, *wiped = await whole(cluster)
         await write(cluster, survivor, "old=1")
+        await cluster.stop(survivor)
         for name in wiped:
             wipe(cluster, name)
         await cluster.start(*wiped)
-        await asyncio.sleep(3)
-        await cluster.stop()
-        await cluster.start(*wiped)
-        await asyncio.sleep(LONG_ENOUGH)
+        await asyncio.sleep(5 * LONG_ENOUGH)
         assert not cluster.leaders(), "unsafe: a second cluster"
-        assert f"{survivor} of the same cluster has a log" in cluster.nodes[wiped[0]].not_ready_reason()
+        assert f"not connected: {survivor}" in cluster.nodes[wiped[0]].not_ready_reason()
+
+        await cluster.stop()
+        recover(cluster, survivor)
+        await cluster.start(survivor)
+        await write(cluster, survivor, "new=1")
+        await grow(cluster, survivor, *wiped)
+        assert pairs(cluster, wiped[0]) == {"old": "1", "new": "1"}
+
+
+async def wiped_founder_that_restarts_alone():
+    cluster = await grown_cluster()
+    cluster.kill("n2")
+    wipe(cluster, "n1")
+    await start(cluster, "n1", ["n1"])
+    await asyncio.sleep(3)
+    await cluster.stop()
+    await start(cluster, "n1", ["n1"])
+    await asyncio.sleep(LONG_ENOUGH)
+    assert not cluster.leaders(), "unsafe: a second cluster"
+    assert "n3 of the same cluster has a log" in cluster.nodes["n1"].not_ready_reason()
+    await cluster.stop()
 
 
 async def removed_nodes_that_return_empty():
@@ -422,10 +441,12 @@ def _edit(module, function, old, new):
 
 
 NO_EVIDENCE = _edit("identity", "Identity.cluster_seen", "if not self.has_data and", "if False and")
+NO_UNANIMITY = Edit("replog.raft.state", "State.__init__", "elif is_initial_member and", "elif False and")
 MUTANTS = {
     wiped_founder_that_is_reached: NO_EVIDENCE,
     wiped_founder_that_is_cut_off: _edit("identity", "Identity._mint", "founders=founders", "founders=()"),
-    wiped_majority_that_restarts_alone: _edit("judge", "ClaimJudge._compare", "if is_listed and", "if False and"),
+    wiped_majority_whose_survivor_is_down: NO_UNANIMITY,
+    wiped_founder_that_restarts_alone: _edit("judge", "ClaimJudge._compare", "if is_listed and", "if False and"),
     removed_nodes_that_return_empty: NO_EVIDENCE,
     corrupt_survivor: NO_EVIDENCE,
     rolled_back_majority_beside_the_intact_node: _edit(
@@ -462,8 +483,28 @@ def test_the_rule_holds(scenario, seed):
 @pytest.mark.long
 @pytest.mark.parametrize("scenario", MUTANTS)
 def test_the_scenario_finds_its_mutant(scenario):
-    with edited(MUTANTS[scenario]), pytest.raises(AssertionError, match="unsafe"):
+    second_guard = [NO_UNANIMITY] if scenario in (removed_nodes_that_return_empty, corrupt_survivor) else []
+    with edited(MUTANTS[scenario], *second_guard), pytest.raises(AssertionError, match="unsafe"):
         run_with_seeds(scenario)
+
+
+@virtual
+async def test_a_cluster_is_founded_without_a_missing_member_once_the_list_omits_it(caplog):
+    cluster = cluster_of()
+    await cluster.start("n1", "n2")
+    await asyncio.sleep(5 * LONG_ENOUGH)
+    assert not cluster.leaders()
+    warnings = [each for each in caplog.messages if "all of initial_members" in each]
+    assert sorted(each[:2] for each in warnings) == ["n1", "n2"]
+    assert all("not connected: n3" in each and "remove" in each for each in warnings)
+
+    await cluster.stop()
+    for name in ("n1", "n2"):
+        await start(cluster, name, ["n1", "n2"])
+    await write(cluster, "n1", "k=1")
+    await grow(cluster, "n1", "n3")
+    assert pairs(cluster, "n3") == {"k": "1"}
+    await cluster.stop()
 
 
 # -- the id --------------------------------------------------------------------------------------

@@ -159,13 +159,17 @@ async def a_member_that_missed_a_readmission_follows_the_readmitted_leader():
 
 
 async def a_second_cluster_neither_admits_nor_leads_a_survivor():
+    """The operator shortens `initial_members`, although the cluster has run before."""
     async with cluster_of() as cluster:
         leader, *wiped = await whole(cluster)
         await cluster.nodes[leader].propose(b"old=1")
         cluster.kill(leader)
         for name in wiped:
             wipe(cluster, name)
+        config = cluster.config
+        cluster.config = replace(config, initial_members={name: cluster.addresses[name] for name in wiped})
         await cluster.start(*wiped)
+        cluster.config = config
         await cluster.nodes[await cluster.leader()].propose_many([b"new=1"] * 20)
         await cluster.nodes[await cluster.leader()].transfer_leadership()
         await cluster.start(leader)

@@ -20,7 +20,7 @@ EXCEPTIONS = {
     "restored beside a quorum": "a majority of the old voters was not restored, and continues",
     "recovery not met": "the old majority has not reached the recovered node",
     "recovered from another history": "the recovered disk is not of the history that continues; both report it",
-    "founded in isolation": "a majority of empty nodes never reached a node that had data",
+    "founded in isolation": "all initial members were empty, and never reached a node that had data",
     "rolled back in isolation": "a majority has no trace of the write, and reaches no node that served it",
     "rolled back before joins": "the witnesses joined after the image was taken, and have not redialled yet",
     "every copy destroyed": "a majority has no trace of the write, and the faults left it on no disk",
@@ -315,6 +315,8 @@ class Oracle:
         is_unlisted = not (is_founded or is_settled or scene.views[name].members.intersection(witnesses))
         if witnesses and not is_unlisted:
             raise Violation("two histories" if is_founded else "lost write", f"{what}, beside {' '.join(witnesses)}")
+        if is_founded and (informed := knowing & scene.views[name].voters):
+            raise Violation("two histories", f"{what}, although its voters {' '.join(sorted(informed))} know better")
         if not self.has_forgotten or not self._has_majority(name, scene.memories.keys() - knowing):
             if self.has_forgotten and not is_founded and self._is_last_copy_cut_off(name, missing, knowing):
                 return "last copy cut off"

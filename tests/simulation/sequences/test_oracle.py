@@ -15,6 +15,7 @@ class Script:
     def __init__(self):
         self.oracle = Oracle(NODES)
         self.now = 0
+        self.founded = {}
         self.round()
         for name in NODES:
             self.serve(name, "w1 w2")
@@ -25,10 +26,13 @@ class Script:
     def round(self, *cut):
         self.now += 1
         self.oracle.begin(self.now, frozenset(cut), self.copies())
-        self.oracle.scene.views.update(dict.fromkeys(NODES, View(frozenset(NODES), frozenset(NODES))))
+        self.oracle.scene.views.update(dict.fromkeys(NODES, View(frozenset(NODES), frozenset(NODES))) | self.founded)
         self.oracle.exceptions.clear()
 
     def forget(self, *names, keeps=""):
+        """Nodes that keep nothing found a cluster of their own."""
+        if not keeps:
+            self.founded = dict.fromkeys(names, View(frozenset(names), frozenset(names)))
         for name in names:
             self.oracle.forget(name, Memory(tuple(keeps.split()), has_met_data=bool(keeps)))
 
@@ -74,8 +78,16 @@ def test_nor_after_it_has_met_one(script, keeps):
     script.round()
     script.oracle.end(script.copies())
     script.round("n3")
-    with pytest.raises(Violation, match="could know better"):
+    with pytest.raises(Violation, match="know better"):
         script.serve("n1", keeps)
+
+
+def test_a_majority_of_the_initial_members_may_not_found_a_cluster(script):
+    script.forget("n1", "n2")
+    script.founded.clear()
+    script.round("n3")
+    with pytest.raises(Violation, match="its voters n3 know better"):
+        script.serve("n1", "w3")
 
 
 def test_a_minority_may_not_forget(script):

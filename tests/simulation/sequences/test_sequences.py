@@ -48,7 +48,8 @@ REGRESSIONS = {
     "a removed node blocks a resumption": "3: shrink n1, rollback n1 n3",
     "a removed node blocks a repair": "3: shrink n1, truncate n1 n2",
     "a wiped node of a restored pair never rejoins": "2: restore n1 n2, wipe n2",
-    "a second cluster continues beside a survivor": "3: crash n3, wipe n1 n2",
+    "a wiped majority founds a cluster while the survivor is down": "3: crash n3, wipe n1 n2",
+    "the same, while it is cut off": "3: partition n3, wipe n1 n2",
     "one recovered node follows another": "2: recover n1 n2",
     "the same, if neither has kept a write": "2: corrupt n1 n2, recover n1 n2",
     "a recovered node follows a removed one": "2/49: shrink n1, shorten n1, recover n1 n2",
@@ -80,7 +81,7 @@ REGRESSIONS = {
     "a replacement cannot reuse an address": "3: replace-address n2",
 }
 NEEDING_EXCEPTIONS = {
-    "founded in isolation": "3: partition n3, wipe n1 n2",
+    "founded in isolation": "1: grow n2 n3, partition n1, wipe n1",
     "rolled back in isolation": "3: crash n1 n2 n3, rollback n2 n3",
     "every copy destroyed": "2: rollback n1 n2",
     "last copy cut off": "2/5127: rollback n2, restore n1, truncate n2, rewind n1",
@@ -107,7 +108,7 @@ RIVAL_RECOVERIES = {
     "a former cluster's recovered disk returns": "3: recover n1, wipe n1 n2 n3, rollback n1",
 }
 NEEDING_RULES = {
-    "usurper": "3: crash n3, wipe n1 n2",
+    "usurper": "1: grow n2 n3, crash n2 n3, wipe n1",
     "superseded": "3: recover n3",
     "fork empty_fork": "3: crash n1 n2 n3, rollback n2 n3",
 }

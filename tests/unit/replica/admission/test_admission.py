@@ -1,4 +1,4 @@
-"""What a replica does once it has met a higher epoch, and how long one with an empty disk waits for
+"""What a replica does once it has met a higher epoch, and how one with an empty disk waits for
 the others; without sockets and in exact ticks.
 """
 
@@ -13,7 +13,6 @@ from replog.errors import NodeStopped
 from replog.history import Fence, Timeline
 from replog.raft import Role
 from replog.raft.messages import AppendEntries
-from replog.replica.admission.admission import BOOTSTRAP_TIMEOUTS
 from replog.replica.admission.table import superseded
 from replog.replica.effects import Fenced, Observe, Persist
 from replog.replica.messages import ClaimMessage
@@ -21,7 +20,7 @@ from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryKind
 from tests.unit.replica.harness import LocalCluster
 
-PATIENCE_TICKS = BOOTSTRAP_TIMEOUTS * 20
+LONG_TICKS = 600
 
 
 def without(cluster: LocalCluster, name: str) -> None:
@@ -235,16 +234,17 @@ def test_a_leader_that_resumes_from_an_image_cannot_rewrite_its_term(payload, is
 # -- bootstrap -----------------------------------------------------------------------------------
 
 
-def test_initial_members_wait_for_whoever_is_missing_and_then_begin_without_it() -> None:
+def test_initial_members_wait_until_whoever_is_missing_has_come() -> None:
     cluster = LocalCluster()
     without(cluster, "n3")
 
-    cluster.tick(PATIENCE_TICKS - 1, only=["n1", "n2"])
+    cluster.tick(LONG_TICKS, only=["n1", "n2"])
     assert [node.replica.core.term for node in cluster.nodes.values()] == [0, 0, 0]
     assert "waiting for all of initial_members" in cluster["n1"].replica.admission.status.bootstrap_pending()
-    cluster.tick(30, only=["n1", "n2"])
+    cluster.passes = lambda _message: True
+    cluster.tick(60)
 
-    assert sum(cluster[name].replica.core.is_leader for name in ("n1", "n2")) == 1
+    assert sum(node.replica.core.is_leader for node in cluster.nodes.values()) == 1
     assert not cluster["n1"].replica.admission.status.bootstrap_pending()
 
 
@@ -253,7 +253,7 @@ def test_who_has_met_a_log_founds_nothing_however_long_it_waits() -> None:
     without(cluster, "n3")
     cluster["n1"].replica.admission.identity.cluster_seen("n3")
 
-    cluster.tick(10 * PATIENCE_TICKS, only=["n1", "n2"])
+    cluster.tick(LONG_TICKS, only=["n1", "n2"])
 
     assert not any(cluster[name].replica.core.is_leader for name in ("n1", "n2"))
     assert "n3 of the same cluster has a log" in cluster["n1"].replica.admission.status.bootstrap_pending()
