@@ -76,7 +76,7 @@ class DeadlineExceeded(TryLater):
 
 
 class UpgradePending(TryLater):
-    """The command was not applied, because a member of the cluster does not support it yet.
+    """The call has not run, because a member of the cluster does not support it yet.
 
     Upgrade the application on all members, then retry.
     """

@@ -2,7 +2,8 @@
 
 Its own state may then contradict acknowledged results (`replog.replica.rollout`), and a comparison
 of samples cannot rule that out. So a read that can be forwarded waits for a peer that decides.
-The same holds while a migration is pending, since this code's queries expect its result.
+The same holds while a migration is pending, since this code's queries expect its result. A query
+that the peer cannot answer is then refused.
 """
 
 from __future__ import annotations
@@ -12,12 +13,13 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from replog.client.client import ReplogClient
-from replog.errors import ClientClosed, NodeStopped, QueryFailed, TryLater, Unavailable, UnknownCall
+from replog.errors import ClientClosed, NodeStopped, QueryFailed, TryLater, Unavailable, UnknownCall, UpgradePending
 from replog.replica.audit.trust import Use
 from replog.replica.replica import Replica
 
 _T = TypeVar("_T")
 _LOCAL_ONLY: Final = (UnknownCall.__name__, "ResultTooLarge")
+_AWAITS_MIGRATION: Final = "the old code cannot answer this query, and the new code must wait for its migration to run"
 _Ask = Callable[[ReplogClient], Awaitable[_T]]
 
 
@@ -58,6 +60,17 @@ class ForwardedReads:
             return is_unmigrated
         return not may_be_stale or (rollout.reader is not None and not trust.allows(Use.READ_LOCALLY))
 
+    def error_for(self, failure: QueryFailed) -> QueryFailed | None:
+        """The error of a query that has failed at the peer, or None if it is to run here instead.
+
+        This node's code may have a query that the peer lacks, and its result has no size limit.
+        """
+        if failure.kind not in _LOCAL_ONLY:
+            return failure
+        if self.replica is not None and self.replica.application.code.is_unmigrated:
+            return QueryFailed(UpgradePending.__name__, _AWAITS_MIGRATION)
+        return None
+
     async def read_or_confirm(self, ask: _Ask[_T], confirm: Callable[[], Awaitable[object]]) -> _T | None:
         """As `read`, but before it returns None, `confirm` brings the local state up to date."""
         while (found := await self.read(ask)) is None:
@@ -83,10 +96,14 @@ class ForwardedReads:
                     if asking.done():
                         return asking.result()
                 except QueryFailed as failure:
-                    # The peer may lack this query, and a local one raises the original error.
+                    # If the local state is fit to read, a local query raises the original error.
                     is_unfit = replica.state.trust.needs_snapshot or replica.application.code.is_unmigrated
-                    if failure.kind in _LOCAL_ONLY or not is_unfit:
+                    if not is_unfit or (error := self.error_for(failure)) is None:
                         return None
+                    raise error from None
+                except UnknownCall:  # from `wait_for`, which has converted its failure
+                    if replica.application.code.is_unmigrated:
+                        raise UpgradePending(_AWAITS_MIGRATION) from None
                     raise
                 except (TryLater, NodeStopped, ClientClosed):
                     pass

@@ -15,6 +15,7 @@ from typing import Final
 from replog.client.client import ReplogClient
 from replog.config import KIB
 from replog.errors import DeadlineExceeded, QueryFailed, UnknownCall
+from replog.node.forwarded_reads import ForwardedReads
 from replog.node.group import Group
 from replog.node.handlers.portions import Portions
 from replog.node.staleness import bound_age
@@ -104,14 +105,12 @@ class SessionQueries:
 
         The requests that remain in `query` are left to the local state.
         """
-        seconds = min(query.wanted_ms / 1000, SECONDS_MAX) or None
+        seconds, forwarded = min(query.wanted_ms / 1000, SECONDS_MAX) or None, self._group.forwarded_reads
         while query.requests:
             await self._until_drained()
             count = self._portions.next_count()
-            ask = partial(_ask_peer, requests=query.requests[:count], seconds=seconds, wants_index=query.wants_index)
-            read = self._group.forwarded_reads.read(
-                ask, may_be_stale=query.consistency == pb.STALE and not query.staleness_max_ms
-            )
+            ask = partial(_ask_peer, forwarded, query.requests[:count], seconds, wants_index=query.wants_index)
+            read = forwarded.read(ask, may_be_stale=query.consistency == pb.STALE and not query.staleness_max_ms)
             if (found := await within(seconds, read, reads=True)) is None:
                 return
             answers = [answer for answer, _ in found]
@@ -121,7 +120,12 @@ class SessionQueries:
 
 
 async def _ask_peer(
-    peer: ReplogClient, requests: Sequence[bytes], seconds: float | None, *, wants_index: bool
+    forwarded: ForwardedReads,
+    requests: Sequence[bytes],
+    seconds: float | None,
+    peer: ReplogClient,
+    *,
+    wants_index: bool,
 ) -> list[tuple[bytes | Exception, Index]]:
     async def ask(request: bytes) -> tuple[bytes | Exception, Index]:
         try:
@@ -131,8 +135,9 @@ async def _ask_peer(
         except DeadlineExceeded as late:
             return QueryOverdue(str(late)), 0
         except QueryFailed as failure:
-            if failure.kind == UnknownCall.__name__:  # this node's code may have it
+            error = forwarded.error_for(failure) if failure.kind == UnknownCall.__name__ else failure
+            if error is None:
                 raise
-            return failure, 0
+            return error, 0
 
     return await asyncio.gather(*map(ask, requests))

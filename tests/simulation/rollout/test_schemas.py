@@ -293,6 +293,31 @@ async def test_the_last_old_node_answers_a_query_that_the_release_has_dropped():
             assert await reader.read(node.state_machine.own_objects[0].size) == number
 
 
+@pytest.mark.parametrize("is_embedded", [True, False])
+@virtual
+async def test_a_new_query_is_refused_until_the_migration_has_run(is_embedded):
+    new = changed(OLD, ["migration"]).source
+    new += "    @replog.query\n    def total(self) -> int:\n        return self.total1\n"
+    async with Service() as service:
+        await service.roll(new, "n3")
+        node = service.nodes["n3"]
+        shop = node.state_machine.own_objects[0]
+        async with service.client([service.addresses["n3"]], follow_leader=False) as client:
+            reader = node if is_embedded else client
+            await service.order()
+            levels = ("linearizable", "lease", "stale")
+            reads = [reader.options(consistency=each).read(shop.total) for each in levels]
+            reads += [reader.read_with_index(shop.total), reader.wait_for(1, shop.total)]
+            *refusals, view = await asyncio.gather(*reads, reader.read(shop.view), return_exceptions=True)
+            assert [type(each) for each in refusals] == [UpgradePending] * 5, refusals
+            assert all("migration" in str(each) for each in refusals)
+            assert json.loads(view) == service.acknowledged
+
+            await service.roll(new, "n1")
+            await service.order()
+            assert await reader.read(shop.total) == 2001
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(("count", "upgraded"), [(1, 1), (3, 2), (3, 3)])
 @virtual
