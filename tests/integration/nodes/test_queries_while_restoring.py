@@ -14,6 +14,7 @@ from replog.client import Consistency, ReplogClient
 from replog.errors import DeadlineExceeded, Unavailable
 from replog.node.node import Node
 from tests.integration.cluster_of_nodes import NodeCluster, until
+from tests.support.founding import found_without_the_rest
 from tests.unit.replica.harness import Register
 
 pytestmark = pytest.mark.slow
@@ -53,8 +54,7 @@ async def a_node_that_is_sent_a_snapshot() -> AsyncIterator[Node]:
     SlowRestore.go.clear()
     cluster = NodeCluster(3, make_machine=SlowRestore, **SMALL)
     try:
-        for name in cluster.names[:2]:
-            await cluster.start(name)
+        await found_without_the_rest(cluster, "n1", "n2")
         leader = await cluster.leader()
         for number in range(200):
             await leader.propose(b"command %03d" % number, timeout=10)

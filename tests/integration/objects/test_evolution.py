@@ -17,6 +17,7 @@ from replog.errors import IncompatibleSchema, Unavailable, UnknownCall, UpgradeP
 from replog.objects import Counter, Queue
 from replog.objects.binding import method_of
 from replog.testing.shell import run
+from tests.support.founding import found_without_the_rest
 from tests.support.sweeps import sweep
 from tests.unit.objects.releases import (
     CentShop,
@@ -147,6 +148,7 @@ def test_any_order_of_upgrades_restarts_snapshots_and_calls_ends_in_one_state(se
                 if random.random() < 0.5:
                     await random.choice(list(fleet.nodes.values())).take_snapshot()
 
+            await fleet.leader()
             await use(*callers[0])
             for new, caller in zip((release_2, release_3), callers, strict=True):
                 for name in random.sample(fleet.names, 3):
@@ -328,7 +330,7 @@ async def test_arguments_are_matched_by_name_also_in_calls_from_before_the_names
 @virtual
 async def test_a_late_member_matches_by_name_the_calls_from_before_the_cluster_was_complete():
     fleet = Fleet(Jobs)
-    await fleet.start("n1", "n2")
+    await found_without_the_rest(fleet, "n1", "n2")
     await fleet.nodes["n1"].call(Jobs().add, "backup", "ann")
 
     await fleet.deploy(named_as("Jobs", QueuedJobs), "n3")
@@ -357,7 +359,7 @@ async def test_a_new_cluster_of_mixed_versions_can_use_a_command_that_gained_a_p
 @virtual
 async def test_a_new_cluster_skips_the_migrations_even_before_all_members_are_up():
     fleet = Fleet(Shop)
-    await fleet.start("n1", "n2")
+    await found_without_the_rest(fleet, "n1", "n2")
     await fleet.nodes["n1"].call(Shop().offer, "tea", price=1.0)
     await fleet.nodes["n1"].take_snapshot()
     await fleet.deploy(Shop, "n1", "n3")

@@ -29,6 +29,7 @@ from replog.objects import Dict, Set
 from replog.objects.binding import method_of
 from replog.objects.exceptions import exception_of, with_details
 from replog.testing.shell import VirtualCluster, run
+from tests.support.founding import found_without_the_rest
 from tests.unit.objects.samples import NoMoney, alone, apply, snapshot
 from tests.unit.objects.value_samples import Box, Colour, Order, annotated, exact, holder
 
@@ -137,8 +138,9 @@ def test_a_test_cluster_compares_states_with_the_new_types():
 
 
 class WithoutThirdNode(VirtualCluster):
-    async def start(self, *names):
-        await super().start(*names or ("n1", "n2"))
+    async def __aenter__(self):
+        await found_without_the_rest(self, "n1", "n2")
+        return self
 
 
 @pytest.mark.long

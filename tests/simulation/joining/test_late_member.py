@@ -8,12 +8,13 @@ import json
 from replog.client.cluster_report import report_of
 from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from tests.simulation.disks.support import cluster_of, until, virtual, whole
+from tests.support.founding import found_without_the_rest
 
 
 @virtual
 async def test_the_leader_and_the_status_warn_of_it(caplog):
     cluster = cluster_of()
-    await cluster.start("n1", "n2")
+    await found_without_the_rest(cluster, "n1", "n2")
     await asyncio.sleep(70)
 
     statuses = {cluster.addresses[name]: json.loads(node.status().to_json()) for name, node in cluster.nodes.items()}
@@ -42,7 +43,7 @@ async def test_they_warn_of_an_absent_member_that_holds_the_version_back(caplog)
 async def test_without_a_leader_it_says_what_it_needs_and_joins_once_that_is_done():
     """It cannot vote, since nothing tells it from a member that has lost acknowledged entries."""
     cluster = cluster_of()
-    await cluster.start("n1", "n2")
+    await found_without_the_rest(cluster, "n1", "n2")
     await cluster.nodes[await cluster.leader()].propose(b"k=1")
     cluster.kill("n2")
     await asyncio.sleep(2)

@@ -25,6 +25,7 @@ from tests.machinery.disks.storage_samples import CODEC
 from tests.machinery.mutants import Edit, edited
 from tests.simulation.disks.support import run_with_seeds, until
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, command, scene_with
+from tests.support.founding import found_without_the_rest
 from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.usefixtures("old_versions")
@@ -190,7 +191,7 @@ def test_the_copy_survives_a_cluster_that_wiped_nodes_have_founded(has_hard_stat
                 scene.remove("n3", "data/hard_state")
             for name in ("n1", "n2"):
                 cluster.disks[name].wipe()
-            await cluster.start("n1", "n2")  # they cannot know of the third
+            await found_without_the_rest(cluster, "n1", "n2")  # they cannot know of the third
             scene.written = 1000
             await scene.write(writes)
 

@@ -21,6 +21,7 @@ from replog.events import (
 )
 from replog.system.wall_clock import unix_ms
 from replog.testing.shell import VirtualCluster, run
+from tests.support.founding import found_without_the_rest
 
 
 def virtual(test):
@@ -68,7 +69,7 @@ async def test_appends_get_consecutive_positions_and_versions_and_the_leaders_ti
 @virtual
 async def test_records_have_a_date_before_all_founders_have_started():
     cluster = VirtualCluster(EventLogService)
-    await cluster.start("n1", "n2")
+    await found_without_the_rest(cluster, "n1", "n2")
     async with cluster.client(timeout=60) as client:
         await EventLog(client).append("a", b"")
         assert abs((await anext(EventLog(client).read())).time_ms - unix_ms()) < 60_000
