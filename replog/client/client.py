@@ -65,7 +65,7 @@ from replog.validation.arguments import (
 )
 
 if TYPE_CHECKING:
-    from replog.client.object_access import Supervisor
+    from replog.client.object_access import ObjectMethod, Supervisor
 
 _OPEN_CALLS_KEPT: Final = 64
 
@@ -416,17 +416,21 @@ class ReplogClient(ObjectAccess):
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
     ) -> bool:
         """Wait up to `seconds` for the query `method` to be true, and return whether it is."""
-        self._enter()
         query = self._replog_query_of(method)
+        check_seconds("seconds", seconds)
+        return await self._replog_wait_for(seconds, query, query.encode_exact(*args, **kwargs))
+
+    async def _replog_wait_for(self, seconds: float, query: ObjectMethod, request: bytes) -> bool:
+        """Like `wait_for`, with the encoded call of `query`."""
+        self._enter()
         if not self._replog_objects_ready:
-            check_seconds("seconds", seconds)
             try:
                 seconds = await self._replog_prepare_call(seconds) or 0.0
             except ClientClosed:
                 raise
             except TryLater:
                 return False
-        return await wait_for(self._attempts, seconds, query, *args, **kwargs)
+        return await wait_for(self._attempts, seconds, query, request)
 
     async def _replog_hold(self, request: bytes, seconds: float) -> bytes:
         if not self._replog_objects_ready:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from replog.client.attempts import Attempts
 from replog.client.call import Call, OnFailure
@@ -13,7 +13,6 @@ from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, QueryCall
 from replog.errors import ClientClosed, QueryFailed, TryLater, Unavailable
 from replog.rpc import client_pb2 as pb
 from replog.types import Applied, Index, IndirectChange, Page, PageOfEpoch
-from replog.validation.arguments import check_seconds
 
 if TYPE_CHECKING:
     from replog.client.object_access import ObjectMethod
@@ -66,10 +65,8 @@ class FollowCall(Call):
         set_error(self.future, error)
 
 
-async def wait_for(attempts: Attempts, seconds: float, method: ObjectMethod, /, *args: Any, **kwargs: Any) -> bool:
+async def wait_for(attempts: Attempts, seconds: float, method: ObjectMethod, request: bytes) -> bool:
     """See `ObjectAccess.wait_for`. The node re-evaluates the query whenever its state changes."""
-    check_seconds("seconds", seconds)
-    request = method.encode_exact(*args, **kwargs)
     clock = asyncio.get_running_loop().time
     ends, pause = clock() + seconds, _POLL_SECONDS_MIN
     while True:

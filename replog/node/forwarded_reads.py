@@ -60,6 +60,13 @@ class ForwardedReads:
             return is_unmigrated
         return not may_be_stale or (rollout.reader is not None and not trust.allows(Use.READ_LOCALLY))
 
+    def for_peer(self, request: bytes) -> bytes:
+        """Return the query `request` under the names of the peer's code, before a migration."""
+        if (replica := self.replica) is None or not replica.application.code.is_unmigrated:
+            return request
+        machine, reader = replica.application.versioned, replica.rollout.reader
+        return request if machine is None or reader is None else machine._replog_query_for(reader, request)
+
     def error_for(self, failure: QueryFailed) -> QueryFailed | None:
         """The error of a query that has failed at the peer, or None if it is to run here instead.
 

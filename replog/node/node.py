@@ -482,9 +482,10 @@ class Node(EmbeddedAccess):
         did.
         """
         check_seconds("seconds", seconds)
-        request = self._replog_query_of(method).encode_exact(*args, **kwargs)
+        known = self._replog_query_of(method)
+        request = known.encode_exact(*args, **kwargs)
         await self._replog_before_objects(reads=True)
-        group = self._group
+        group, forwarded = self._group, self._group.forwarded_reads
         ends = group.clock() + seconds
 
         def left() -> float:
@@ -492,14 +493,14 @@ class Node(EmbeddedAccess):
 
         while True:  # a local wait ends early when the node begins to forward its reads
             with suppress(Unavailable):  # a wait outlasts an election
-                found = await group.forwarded_reads.read(
-                    lambda peer: peer.wait_for(left(), method, *args, **kwargs), may_be_stale=True
+                found = await forwarded.read(
+                    lambda peer: peer._replog_wait_for(left(), known, forwarded.for_peer(request)), may_be_stale=True
                 )
                 if found is not None:
                     return found
             if await self._replog_running_objects().wait_for(left(), request):
                 return True
-            if not left() or not group.forwarded_reads.are_needed(may_be_stale=True):
+            if not left() or not forwarded.are_needed(may_be_stale=True):
                 return False
 
     async def _replog_hold(self, request: bytes, seconds: float) -> bytes:
@@ -520,7 +521,7 @@ class Node(EmbeddedAccess):
         group = self._group
         group.running()
         forwarded = group.forwarded_reads.read_or_confirm(
-            lambda peer: peer.query_with_index(request), group.reads.confirm_state
+            lambda peer: peer.query_with_index(group.forwarded_reads.for_peer(request)), group.reads.confirm_state
         )
         if (found := await within(timeout, forwarded, reads=True)) is not None:
             return found

@@ -212,7 +212,9 @@ async def query(
         if forwarded.are_needed():
             return await within(timeout, group.reads.query_anywhere(request, timeout), reads=True)
     elif owner.replica.rollout.reader is not None or owner.replica.application.code.is_unmigrated:
-        read = forwarded.read(lambda peer: peer.query(request, consistency, max_age), may_be_stale=max_age is None)
+        read = forwarded.read(
+            lambda peer: peer.query(forwarded.for_peer(request), consistency, max_age), may_be_stale=max_age is None
+        )
         if (response := await within(timeout, read, reads=True)) is not None:
             return response
         if forwarded.are_needed(may_be_stale=True):  # only this node's code has that query

@@ -103,7 +103,7 @@ class Reads:
     async def query_anywhere(self, request: bytes, timeout: float | None = None) -> bytes:
         """Run a linearizable query while this node's code may not be in force."""
         response = await self._forwarded.read_or_confirm(
-            lambda peer: peer.query(request, timeout=timeout), self.confirm_state
+            lambda peer: peer.query(self._forwarded.for_peer(request), timeout=timeout), self.confirm_state
         )
         answer = (
             run_query(timeout, start_answers, self._group.state_machine, [request])[0] if response is None else response

@@ -248,6 +248,21 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         _, arguments = decode_call(payload)
         return self.code.older_call(self.versions, self.__newest_methods.by_call[type(meant)][1], arguments, meant)
 
+    def _replog_query_for(self, node: NodeId, request: bytes) -> bytes:
+        if request[:1] == MARKER:
+            watch = decode_watch(request)
+            return watch._replace(query=self._replog_query_for(node, watch.query)).encode()
+        if (schema := self.versions.schemas.get(node)) is None:
+            return request
+        try:
+            meant = self.__newest_methods.decode_query(request)
+        except (msgspec.DecodeError, RecursionError):
+            return request  # the caller's class differs from this node's
+        method = self.__newest_methods.by_call[type(meant)][1]
+        if method.takes_records and method.encode_call(meant) != request:
+            return request  # the decoder has skipped fields that only the caller's class has
+        return self.code.older_query(schema, method, decode_call(request)[1], meant) or request
+
     # -- versions ---------------------------------------------------------------------------------
 
     @property

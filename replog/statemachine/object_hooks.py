@@ -118,6 +118,10 @@ class ObjectHooks(ABC):
         """Whether the code that holds the state has a migration for it that has not run."""
 
     @abstractmethod
+    def _replog_query_for(self, node: NodeId, request: bytes) -> bytes:
+        """Re-encode a query of this code for the code of `node`. It is unchanged if none fits."""
+
+    @abstractmethod
     def _replog_failed_migrations(self) -> Sequence[str]:
         """Describe the migrations that the latest `announcement` left out, because they raised."""
 

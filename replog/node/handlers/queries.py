@@ -140,4 +140,4 @@ async def _ask_peer(
                 raise
             return error, 0
 
-    return await asyncio.gather(*map(ask, requests))
+    return await asyncio.gather(*(ask(forwarded.for_peer(each)) for each in requests))

@@ -196,21 +196,29 @@ class Code:
         self, versions: Versions, method: ObjectMethod, arguments: list[Any], meant: msgspec.Struct
     ) -> bytes | None:
         """Encode the call `meant` with an admitted signature; None if that would lose anything."""
-        lineage = self.lineages[object_of(method.tag)]
-        named = Raw(tags.write(dict(zip(method.parameters, arguments, strict=True))))
-        exact = type(meant) is method.exact_arguments
         for tag, command in reversed(list(versions.commands())):
-            if object_of(tag) in lineage.names and (reader := lineage.newest.reader(tag)) and reader.method is method:
+            if reader := self._successor(tag, method):
                 old = versions.parameters.get(tag) or by_position(command, method)
-                values = tags.parse(downgrader(reader.schema.parameters, old)(named))
-                given = command.read([values[name] for name in names_in(old) if name in values])
-                # Compare calls, not bytes: msgspec omits a default that was not passed.
-                if (
-                    given is not None
-                    and reader.read(dict(zip(names_in(old), given, strict=True)), exact=exact) == meant
-                ):
-                    return tags.write([tag + EXACT * exact, *given])
+                given = command.read(_downgraded(reader, arguments, old))
+                if given is not None and (call := _equal_call(reader, tag, old, given, meant)):
+                    return call
         return None
+
+    def older_query(
+        self, schema: Schema, method: ObjectMethod, arguments: list[Any], meant: msgspec.Struct
+    ) -> bytes | None:
+        """Encode the query `meant` for the code with `schema`; None if that would lose anything."""
+        for old in schema.methods():
+            if reader := self._successor(old.tag, method):
+                given = _downgraded(reader, arguments, old.parameters)
+                return _equal_call(reader, old.tag, old.parameters, given, meant)
+        return None
+
+    def _successor(self, tag: Tag, method: ObjectMethod) -> CallReader | None:
+        """The reader of `method`, if that method now handles the calls with `tag`."""
+        lineage = self.lineages[object_of(method.tag)]
+        reader = lineage.newest.reader(tag) if object_of(tag) in lineage.names else None
+        return reader if reader is not None and reader.method is method else None
 
     def _held(self, versions: Versions) -> Iterator[tuple[ObjectLineage, Stored, Generation | None]]:
         """Yield each object that the cluster has used, with its stored version and its class.
@@ -523,6 +531,22 @@ def decode_call(payload: bytes, *, knows_exact: bool = True) -> tuple[Tag | None
     except (msgspec.DecodeError, ValueError, RecursionError):
         return None, []
     return (tag, arguments) if type(tag) is str else (None, [])
+
+
+def _downgraded(reader: CallReader, arguments: list[Any], old: Shape) -> list[Any]:
+    """Those `arguments` of the reader's method that the parameters `old` have, in their order."""
+    named = Raw(tags.write(dict(zip(reader.method.parameters, arguments, strict=True))))
+    values = tags.parse(downgrader(reader.schema.parameters, old)(named))
+    return [values[name] for name in names_in(old) if name in values]
+
+
+def _equal_call(reader: CallReader, tag: Tag, old: Shape, given: list[Any], meant: msgspec.Struct) -> bytes | None:
+    """Encode a call of `tag` with the arguments `given`, if this code would read it as `meant`."""
+    names, exact = names_in(old), type(meant) is reader.method.exact_arguments
+    # Compare calls, not bytes: msgspec omits a default that was not passed.
+    if len(names) != len(given) or reader.read(dict(zip(names, given, strict=True)), exact=exact) != meant:
+        return None
+    return tags.write([tag + EXACT * exact, *given])
 
 
 def _state_changes(stored: Stored, generation: Generation) -> list[Difference]:

@@ -166,6 +166,36 @@ def test_any_order_of_upgrades_restarts_snapshots_and_calls_ends_in_one_state(se
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("is_embedded", [True, False])
+@virtual
+async def test_the_old_code_answers_a_renamed_query_until_the_migration_has_run(is_embedded):
+    async with Fleet(release_1) as fleet:
+        await fleet.nodes["n1"].call(Store().put, "tea", 1.0)
+        await fleet.deploy(release_2, "n1")
+        async with fleet.client([fleet.addresses["n1"]], follow_leader=False) as client:
+            reader, price_of = fleet.nodes["n1"] if is_embedded else client, Shop().price_of
+            for consistency in ("linearizable", "lease", "stale"):
+                assert await reader.options(consistency=consistency).read(price_of, product="tea") == 1.0
+            assert (await reader.read_with_index(price_of, product="tea"))[0] == 1.0
+            assert await reader.wait_for(1, price_of, product="tea")
+            with pytest.raises(KeyError):
+                await reader.read(price_of, product="coffee")
+            with pytest.raises(UpgradePending, match="migration"):
+                await reader.read(price_of, "USD", "tea")
+            seen = []
+
+            async def note(price):
+                seen.append(price)
+
+            watching = reader.watch(note, price_of, product="tea")
+            await fleet.advance(3)
+            await fleet.deploy(release_2, "n2")
+            await fleet.advance(3)
+            watching.cancel()
+            assert seen == [1.0, 2.0]
+
+
+@pytest.mark.long
 @virtual
 async def test_a_node_can_be_rolled_back_until_a_majority_is_upgraded_and_not_afterwards():
     @replog.renamed_from("Store", catalog="prices")
