@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 
+def stop_waiting(node):
+    """Let this running initial member vote as a part of an ordinary majority."""
+    node._group.owner.replica.core.bootstrap()
+
+
 async def found_without_the_rest(cluster, *names):
-    """Start these initial members, and let them elect a leader as an ordinary majority."""
     for name in names:
         await cluster.start(name)
-        cluster.nodes[name]._group.owner.replica.core.bootstrap()
+        stop_waiting(cluster.nodes[name])

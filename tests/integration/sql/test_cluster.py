@@ -16,6 +16,7 @@ from replog.sqlite import SQLService, dbapi
 from replog.transport.transport import PeerTransport
 from tests.integration.sql.conftest import column, sql_node
 from tests.support.certificates import Authority
+from tests.support.founding import stop_waiting
 
 SHORT_LOG = {"snapshots_retained": 1, "trailing_entries": 0, "segment_bytes_max": 4096}
 SLOW = "SELECT printf('%s', v) FROM t"
@@ -31,7 +32,10 @@ def test_a_new_cluster_works_without_a_member_which_later_installs_a_snapshot(tm
     )
     restored, restore = [], SQLService.restore
     monkeypatch.setattr(SQLService, "restore", lambda self, source: restored.append(restore(self, source)))
-    with first, second, closing(dbapi.connect([members["n1"], members["n2"]], tls="")) as db:
+    with first, second, ExitStack() as stack:
+        for node in (first, second):
+            stop_waiting(node._inner)
+        db = stack.enter_context(closing(dbapi.connect([members["n1"], members["n2"]], tls="")))
         db.executescript("CREATE TABLE t (v); INSERT INTO t VALUES ('committed')")
         db.executescript(f"DELETE FROM t WHERE v = {'1' * 5000};" * 3)  # fills segments of the log
         assert column(db, SLOW) == ["committed"]
