@@ -52,7 +52,7 @@ from replog.replica.memory import Memory
 from replog.replica.replica import Replica
 from replog.rpc import admin_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL, SESSION
-from replog.security.callers import ANONYMOUS
+from replog.security.callers import ANONYMOUS, UNINVITED
 from replog.statemachine.kinds import are_alike
 from replog.system.memory_budget import fitted_bytes
 from replog.text.loggers import named_logger, report_suppressed
@@ -234,8 +234,11 @@ class Endpoints:
             self._address_check = check_member_address(self._group.config, listed, peer_address)
         self._fit_to(owner.replica.space.memory)
         await self._host.start(owner)
-        if self.bound_service_address:
-            logger.info("%s: the service's port is %s", self._group.config.node_id, self.bound_service_address)
+        if port := self.bound_service_address:
+            logger.info("%s: the service's port is %s", self._group.config.node_id, port)
+            if not self._group.config.serves_others:  # the service's protocol has no way to tell a client
+                text = "%s: the service's port %s closes every connection, because %s"
+                logger.warning(text, self._group.config.node_id, port, UNINVITED.flaw)
         if self.services is not None:
             self.services.start(self._audit)
         self._health = asyncio.get_running_loop().create_task(self._renew_health(), name="replog-health")

@@ -533,3 +533,12 @@ def test_another_name_for_the_address_of_the_node_fails_the_start(loop, tmp_path
 
     with pytest.raises(PortTaken, match=f"localhost:{port}"):
         importlib.import_module(loop).run(start())
+
+
+@pytest.mark.parametrize("insecure", [False, True])
+async def test_a_node_warns_if_its_port_can_serve_nobody(insecure, tmp_path, caplog):
+    config = NodeConfig(node_id="n1", data_dir=tmp_path, bind_address="127.0.0.1:0", insecure=insecure)
+    async with Node(ClusterConfig(initial_members={"n1": "127.0.0.1:1"}), config, Lines(Talk)):
+        warnings = [each for each in caplog.messages if "closes every connection" in each]
+    assert len(warnings) == (0 if insecure else 1)
+    assert all("`certificates`" in each and "`insecure=True`" in each for each in warnings)
