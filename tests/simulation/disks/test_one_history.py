@@ -165,6 +165,8 @@ async def wiped_majority_whose_survivor_is_down():
         await asyncio.sleep(5 * LONG_ENOUGH)
         assert not cluster.leaders(), "unsafe: a second cluster"
         assert f"not connected: {survivor}" in cluster.nodes[wiped[0]].not_ready_reason()
+        await cluster.start(survivor)
+        await until(lambda: "replog recover" in cluster.nodes[wiped[0]].not_ready_reason(), "it names the remedy")
 
         await cluster.stop()
         recover(cluster, survivor)
