@@ -42,10 +42,6 @@ async def test_a_client_leaves_a_frozen_leader(tmp_path, old):
     tree = extract(RELEASES[-1], tmp_path / "old", ["replog"])
     with LocalCluster.create(str(tmp_path / "cluster"), process={"app": "kv"}) as local:
         local.command_prefixes = dict.fromkeys(old, ("env", "-C", str(tree), f"PYTHONPATH={tree}"))
-        for node in ("n1", "n2"):  # without n2, the two others would found the cluster at a version that it lacks
-            local.start(node)
-        await local.wait_serving("n1", "n2")
-        await local.wait_leader(among=("n1", "n2"))
         local.start_all()
         await local.wait_serving()
         with subprocess.Popen(
