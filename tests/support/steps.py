@@ -48,6 +48,7 @@ STEPS = {
             "integration/contract/test_contract.py",
         ],
         "units": ["unit/", "property/", "fuzz/", "performance/"],
+        "mock-hosts": ["unit/deploy/"],
         "simulations": ["simulation/"],
         "recoveries": [
             "simulation/test_gate.py::test_all_properties_hold",
