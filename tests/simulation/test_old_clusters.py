@@ -25,7 +25,9 @@ from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lo
 from replog.testing.shell import run
 from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import cluster_of, until, whole, wipe
+from tests.simulation.disks.test_one_history import NO_UNANIMITY
 from tests.simulation.restore.history import History
+from tests.support.founding import stop_waiting
 from tests.support.old_versions import allowing_old_versions
 from tests.support.sweeps import sweep
 
@@ -172,6 +174,8 @@ async def a_leader_of_0_18_waits_for_a_member():
         earlier |= {"n1", "n2"}
         cluster = cluster_of(Versions)
         await start(cluster, VERSION_16, "n1", "n2")
+        for node in cluster.nodes.values():
+            stop_waiting(node)
         leader = await cluster.leader()
         (follower,) = earlier - {leader}
         assert await write(cluster, leader, "old") == 2
@@ -245,6 +249,8 @@ async def the_leader_crashes_before_the_raise_commits(version=VERSION_15):
 async def a_cluster_is_founded_without_a_member():
     cluster = cluster_of(Versions)
     await start(cluster, NEWEST_VERSION, "n1", "n2")
+    for node in cluster.nodes.values():
+        stop_waiting(node)
     assert await write(cluster, "n1") == NEWEST_VERSION, "the first command has run under an earlier version"
 
     await start(cluster, VERSION_16, "n3")
@@ -400,5 +406,6 @@ def test_the_mutant_is_caught(scenario, mutant, symptom):
         for seed in range(1, 7):
             run(scenario(), seed=seed)
 
-    with edited(mutant), pytest.raises(AssertionError, match=symptom):
+    second_guard = [NO_UNANIMITY] if scenario is two_empty_nodes_meet_an_old_one else []
+    with edited(mutant, *second_guard), pytest.raises(AssertionError, match=symptom):
         try_seeds()
