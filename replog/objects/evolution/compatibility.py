@@ -534,7 +534,7 @@ def decode_call(payload: bytes, *, knows_exact: bool = True) -> tuple[Tag | None
 
 
 def _downgraded(reader: CallReader, arguments: list[Any], old: Shape) -> list[Any]:
-    """Those `arguments` of the reader's method that the parameters `old` have, in their order."""
+    """Convert a call's `arguments` to the older parameters `old`, and drop any that those lack."""
     named = Raw(tags.write(dict(zip(reader.method.parameters, arguments, strict=True))))
     values = tags.parse(downgrader(reader.schema.parameters, old)(named))
     return [values[name] for name in names_in(old) if name in values]
