@@ -42,7 +42,7 @@ VERSION_15: Final = 15
 VERSION_16: Final = 16
 """A client's commands keep their order, a record's first commit wins, and removals are recorded."""
 VERSION_17: Final = 17
-"""No result is converted, and no idempotency key is evicted. It may change until 0.19.0."""
+"""Each call of an object is a transaction, and no idempotency key is evicted before its time."""
 NEWEST_VERSION: Final = VERSION_17
 """The newest one that this release supports."""
 OLDEST_SERVED_VERSION: Final = VERSION_16

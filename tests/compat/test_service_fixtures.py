@@ -9,7 +9,7 @@ import pytest
 
 from replog import ClusterConfig, Node, NodeConfig
 from replog.backup import Catalog
-from replog.cluster_version import NEWEST_VERSION, VERSION_16
+from replog.cluster_version import NEWEST_VERSION
 from replog.restore import plan_restore, restore_node
 from replog.storage.opening import claim_copy
 from replog.testing import virtual_time
@@ -18,8 +18,7 @@ from tests.data.compat import generate_services
 from tests.data.compat.generate_services import LABEL, SERVICES, cluster_of
 from tests.support.sweeps import sweep
 
-LATEST_FORMAT = VERSION_16
-FIXTURES = [(name, each) for name in SERVICES for each in range(SERVICES[name].first_format, LATEST_FORMAT + 1)]
+FIXTURES = [(name, each) for name in SERVICES for each in range(SERVICES[name].first_format, NEWEST_VERSION + 1)]
 
 
 def unpacked(name, version, directory):
