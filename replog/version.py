@@ -1,3 +1,3 @@
 """The version of this release. The package metadata is built from it."""
 
-__version__ = "0.19.0-dev"
+__version__ = "0.19.0"
