@@ -107,6 +107,15 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def pytest_runtest_logstart() -> None:
+    """Keep what earlier tests have left in caches out of this test's garbage collections.
+
+    A worker's heap grows to hundreds of megabytes, and each full collection would take seconds.
+    """
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
