@@ -5,11 +5,14 @@ exports exist only at run time.
 """
 
 import contextlib
+import functools
 import inspect
 import pkgutil
 import re
 
 import griffe
+
+from replog.objects.copying import without_collections
 
 _PUBLIC_MODULES = (
     "replog",
@@ -19,8 +22,10 @@ _PUBLIC_MODULES = (
 _PROTOCOL_METHODS = {"__init__", "__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__aiter__", "__len__"}
 
 
+@functools.cache
 def load(tree):
-    return griffe.load("replog", search_paths=[tree], allow_inspection=False, try_relative_path=False)
+    with without_collections():  # which halves the time
+        return griffe.load("replog", search_paths=[tree], allow_inspection=False, try_relative_path=False)
 
 
 def _find(package, path):

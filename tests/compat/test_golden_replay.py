@@ -17,8 +17,8 @@ from tests.data.compat import golden
 from tests.support.sweeps import sweep
 
 
-@pytest.mark.parametrize("restores", [False, True], ids=["in one run", "across snapshots"])
 @pytest.mark.parametrize("version", sweep(range(VERSION_2, NEWEST_VERSION + 1), always=[NEWEST_VERSION]))
+@pytest.mark.parametrize("restores", [False, True], ids=["in one run", "across snapshots"])
 def test_a_log_replays_as_in_the_release_of_its_version(version, restores):
     recorded = json.loads((Path(golden.__file__).parent / f"format-{version}/golden.json").read_text())
 

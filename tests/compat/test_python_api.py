@@ -6,16 +6,14 @@ import replog
 from tests import ROOT
 from tests.compat.breaks import is_announced
 from tests.compat.python_api import breakages, load
-from tests.compat.releases import RELEASES, extract
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.xdist_group("python_api")]
 
 
 @pytest.fixture(scope="module")
-def unannounced_breaks(tmp_path_factory):
-    tree = extract(RELEASES[-1], tmp_path_factory.mktemp("released"))
-    released, present = load(tree), load(ROOT)
-    return lambda: {path: why for path, why in breakages(released, tree, present).items() if not is_announced(path)}
+def unannounced_breaks(latest_release):
+    trees = load(latest_release), latest_release, load(ROOT)
+    return lambda: {path: why for path, why in breakages(*trees).items() if not is_announced(path)}
 
 
 def test_the_api_of_the_latest_release_is_still_there(unannounced_breaks):

@@ -4,7 +4,6 @@ Name it `__x`, or `_replog_x` if other classes use it.
 """
 
 import ast
-import functools
 
 import pytest
 
@@ -15,19 +14,12 @@ from replog.sqlite import SQLiteStateMachine
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Storage
 from tests import ROOT
-from tests.compat import python_api
-from tests.compat.releases import RELEASES, extract
+from tests.compat.python_api import load
 from tests.simulation.audit.support import Counters, as_sqlite
 from tests.simulation.disks.support import virtual
 
 DOCUMENTED = {"apply_in_steps", "node_services"}
 """New names for applications to override, specific enough not to be in use."""
-load = functools.cache(python_api.load)
-
-
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    return extract([*RELEASES][-1], tmp_path_factory.mktemp("released"))
 
 
 def definitions(cls, tree):
@@ -51,13 +43,13 @@ def members(cls, tree):
                         yield name
 
 
-@pytest.mark.slow
-@pytest.mark.xdist_group("subclass_names")  # parsing both trees takes seconds, so only one worker does it
+@pytest.mark.long
+@pytest.mark.xdist_group("python_api")  # parsing both trees takes seconds, so only one worker does it
 @pytest.mark.parametrize(
     "cls", [SQLiteStateMachine, DiskKeyValueStore, ObjectMachine, Replicated, Storage, DiskStorage]
 )
-def test_new_members_have_reserved_names(cls, released):
-    added = {*members(cls, ROOT)} - {*members(cls, released)} - DOCUMENTED
+def test_new_members_have_reserved_names(cls, latest_release):
+    added = {*members(cls, ROOT)} - {*members(cls, latest_release)} - DOCUMENTED
 
     assert {name for name in added if not name.startswith(("__", "_replog_"))} == set()
 

@@ -48,6 +48,7 @@ def set_up(checkout, name="", **variables):
     return dict(line.split("=") for line in (checkout / ".env").read_text().splitlines() if "=" in line)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("copies_settings", [False, True])
 def test_each_checkout_gets_its_own_project_and_images_once(checkouts, copies_settings):
     shop, staging = checkouts
@@ -63,6 +64,7 @@ def test_each_checkout_gets_its_own_project_and_images_once(checkouts, copies_se
     assert (shop / ".env").read_text() == text
 
 
+@pytest.mark.long
 def test_an_existing_cluster_keeps_its_volumes_and_a_second_checkout_leaves_them(checkouts):
     shop, staging = checkouts
 
@@ -70,6 +72,7 @@ def test_an_existing_cluster_keeps_its_volumes_and_a_second_checkout_leaves_them
     assert set_up(staging, OWNER=shop, VOLUMES="yes")["COMPOSE_PROJECT_NAME"] != "replog"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("owner", ["", "/moved/away"])
 def test_volumes_of_an_unknown_checkout_need_a_decision(checkouts, owner):
     shop, staging = checkouts
@@ -81,6 +84,7 @@ def test_volumes_of_an_unknown_checkout_need_a_decision(checkouts, owner):
     assert set_up(staging, "staging", OWNER=owner, VOLUMES="yes")["REPLOG_IMAGE"] == "staging-node"
 
 
+@pytest.mark.long
 def test_the_users_own_names_are_kept(checkouts):
     (checkouts[0] / ".env").write_text('COMPOSE_PROJECT_NAME="shop" # ours\nREPLOG_IMAGE=own')
 
@@ -98,6 +102,7 @@ def test_the_script_leaves_the_cluster_of_another_checkout_alone(checkouts, argu
     assert "working_dir" in (staging / "calls").read_text().splitlines()[-1]
 
 
+@pytest.mark.long
 def test_a_checkout_can_take_over_a_cluster_by_naming_it(checkouts):
     shop, staging = checkouts
     assert script(staging, "unlock", OWNER=shop, COMPOSE_PROJECT_NAME="replog").returncode == 0
@@ -107,6 +112,7 @@ def test_a_checkout_can_take_over_a_cluster_by_naming_it(checkouts):
     assert script(staging, "unlock", OWNER=shop).returncode == 0
 
 
+@pytest.mark.long
 def test_a_backup_key_stays_out_of_git_and_the_image(checkouts):
     app = checkouts[0] / "app"
     subprocess.run(["git", "init", "-q", app], check=True)
@@ -124,6 +130,7 @@ def test_an_image_that_is_built_here_is_never_pulled(file):
     assert {each.get("pull_policy") for each in services if "replog-" in each.get("image", "")} == {"never"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["setup", "keygen secret.txt"])
 @pytest.mark.parametrize(
     ("image", "variables", "is_pulled"),

@@ -67,6 +67,7 @@ def test_a_restore_to_another_target_leaves_the_cluster_alone(run, option, separ
     assert option in done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("arguments", "failing", "emptied", "is_halfway"),
     [
@@ -92,6 +93,7 @@ def test_a_procedure_stops_at_an_error_and_locks_if_it_is_halfway(
     assert bool(locked_nodes(tmp_path)) == is_halfway
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("finish", ["scale 3", "scale 5", "unlock"])
 def test_the_other_nodes_stay_locked_until_they_are_members(run, tmp_path, finish):
     done, _ = run("restore /backups", "member set")
@@ -103,6 +105,7 @@ def test_the_other_nodes_stay_locked_until_they_are_members(run, tmp_path, finis
     assert locked_nodes(tmp_path) == ""
 
 
+@pytest.mark.long
 def test_a_recovery_names_the_nodes_that_it_resets_and_does_not_ask_for_that(run):
     done, _ = run("recover node2 --yes")
 
@@ -111,6 +114,7 @@ def test_a_recovery_names_the_nodes_that_it_resets_and_does_not_ask_for_that(run
     assert re.findall(r"== node(\d)\n/var/lib/replog: reset", done.stdout) == list("1345")
 
 
+@pytest.mark.long
 def test_a_restore_ends_if_the_node_keeps_stopping(run, tmp_path):
     (tmp_path / "crashes").touch()
 
@@ -119,6 +123,7 @@ def test_a_restore_ends_if_the_node_keeps_stopping(run, tmp_path):
     assert (done.returncode, "node1 keeps stopping" in done.stderr) == (1, True)
 
 
+@pytest.mark.long
 def test_a_node_that_restarts_once_while_it_joins_is_awaited(run, tmp_path):
     recovers = '[ ! -e crashes ] || [ "$(grep -c RestartCount calls)" -lt 3 ] || rm crashes\ncase '
     (tmp_path / "docker").write_text(FAKE_DOCKER.replace("case ", recovers))
@@ -129,6 +134,7 @@ def test_a_node_that_restarts_once_while_it_joins_is_awaited(run, tmp_path):
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.long
 def test_a_restore_gives_nodes_the_present_image_and_scaling_does_not(run):
     _, restoring = run("restore /backups")
     _, both = run("scale 3")
@@ -137,6 +143,7 @@ def test_a_restore_gives_nodes_the_present_image_and_scaling_does_not(run):
     assert both.count("--no-recreate") == 3
 
 
+@pytest.mark.long
 def test_the_rehearsal_of_a_restore_can_be_skipped(run):
     assert run("restore /backups", " --check")[0].returncode == 1
 
@@ -145,6 +152,7 @@ def test_the_rehearsal_of_a_restore_can_be_skipped(run):
     assert (done.returncode, calls.count(" --check")) == (0, 1)
 
 
+@pytest.mark.long
 def test_a_backup_is_searched_with_a_key_on_the_host(run, tmp_path):
     (tmp_path / "a.key").write_text("KEY")
 
@@ -165,6 +173,7 @@ def test_a_key_can_come_from_standard_input(run, tmp_path, has_python):
     assert "SECRET" not in calls + done.stdout + done.stderr
 
 
+@pytest.mark.long
 def test_each_change_of_size_is_recorded_for_compose(run, tmp_path):
     (tmp_path / "calls").write_text("up --detach\n")
     (tmp_path / ".env").write_text("OTHER=kept")
@@ -176,6 +185,7 @@ def test_each_change_of_size_is_recorded_for_compose(run, tmp_path):
     assert (tmp_path / ".env").read_text().split() == ["OTHER=kept", "REPLOG_NODES=5", "REPLOG_NODES=3"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("with_data", "is_member"), [("node4", True), ("node5", False)])
 def test_scaling_up_adds_no_node_that_has_data(run, tmp_path, with_data, is_member):
     (tmp_path / "calls").write_text("up --detach\n")
@@ -187,6 +197,7 @@ def test_scaling_up_adds_no_node_that_has_data(run, tmp_path, with_data, is_memb
     assert "reset" not in calls
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", ["--identity a.key --identity=b.key", "--identity=a.key --identity b.key"])
 def test_private_keys_on_the_host_reach_the_restore_through_a_pipe(run, tmp_path, options):
     (tmp_path / "a.key").write_text("FIRST")
@@ -199,6 +210,7 @@ def test_private_keys_on_the_host_reach_the_restore_through_a_pipe(run, tmp_path
     assert len(re.findall("/backups --identity=/in/container --to-index 7 .*--identity /dev/stdin", calls)) == 2
 
 
+@pytest.mark.long
 def test_a_backup_key_is_private_and_never_overwritten(run, tmp_path):
     first, _ = run("keygen backup.key")
     key = (tmp_path / "backup.key").read_text()

@@ -51,6 +51,7 @@ def upgrade(tmp_path):
     return run
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [3, 5])
 def test_nodes_are_replaced_one_at_a_time_despite_a_failed_probe(upgrade, tmp_path, size):
     for node in ("node1", "node2"):
@@ -61,6 +62,7 @@ def test_nodes_are_replaced_one_at_a_time_despite_a_failed_probe(upgrade, tmp_pa
     assert (done.returncode, replaced) == (0, [f"node{number + 1}" for number in range(size)])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["build certificates", "-T certificates", "replog check"])
 def test_no_node_is_replaced_after_a_failed_check(upgrade, tmp_path, step):
     done, replaced = upgrade(FAILING=step)
@@ -70,11 +72,13 @@ def test_no_node_is_replaced_after_a_failed_check(upgrade, tmp_path, step):
     assert (tmp_path / "tagged").read_text() == "tag former-id live-name\n"  # so no later `up` deploys it
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("option", "step"), [("--no-build", "build certificates"), ("--no-check", "check yes")])
 def test_an_option_skips_its_step(upgrade, option, step):
     assert upgrade(option, FAILING=step)[0].returncode == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("broken", ["node1", "node3"])
 def test_no_second_node_is_stopped_and_a_repetition_begins_with_the_first(upgrade, tmp_path, broken):
     done, replaced = upgrade(AFTER_UP=f"touch down-{broken}")
@@ -86,6 +90,7 @@ def test_no_second_node_is_stopped_and_a_repetition_begins_with_the_first(upgrad
     assert (done.returncode, replaced[0]) == (0, broken)
 
 
+@pytest.mark.long
 def test_a_majority_that_is_down_is_replaced_together(upgrade, tmp_path):
     for node in ("node2", "node3"):
         (tmp_path / f"down-{node}").touch()
@@ -93,6 +98,7 @@ def test_a_majority_that_is_down_is_replaced_together(upgrade, tmp_path):
     assert upgrade()[1][0] == "node2 node3"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("tolerated", "after_up", "expected"),
     [
@@ -111,6 +117,7 @@ def test_a_stuck_voter_is_replaced_first_and_counts_as_no_spare(upgrade, tmp_pat
     assert ("node2 lags or is short of space, so node1 keeps running" in done.stderr) == bool(done.returncode)
 
 
+@pytest.mark.long
 def test_the_option_that_the_refusal_names_deploys_despite_a_stuck_voter(upgrade, tmp_path):
     (tmp_path / "status.json").write_text(json.dumps({"stuck_voters": ["node2"], "failures_tolerated": 0}))
     assert "go on with --without node2" in upgrade()[0].stderr
@@ -120,6 +127,7 @@ def test_the_option_that_the_refusal_names_deploys_despite_a_stuck_voter(upgrade
     assert (done.returncode, replaced) == (0, ["node1", "node3"])
 
 
+@pytest.mark.long
 def test_a_misspelled_setting_is_refused(upgrade, tmp_path):
     shutil.copy(ROOT / "docker-compose.yml", tmp_path)
     lines = ("\ufeffREPLOG_BACKUP_RECIPENTS=a", "export REPLOG_TICK = 5", "# REPLOG_OLD=1", "OTHER=REPLOG_X=1")

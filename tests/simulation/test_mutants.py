@@ -30,7 +30,7 @@ HARMLESS = Mutant(
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "mutant",
-    sweep(ALL, always=ALL[1::8]),
+    sweep(ALL, always=ALL[1::16]),
     ids=lambda mutant: mutant.name.replace(" ", "_"),
 )
 def test_a_property_finds_the_mutant_and_holds_without_it(mutant: Mutant) -> None:

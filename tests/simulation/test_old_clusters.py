@@ -378,7 +378,7 @@ pytestmark = pytest.mark.usefixtures("old_versions")
 
 
 @pytest.mark.parametrize("seed", sweep(range(1, 13), in_ci=3))
-@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.parametrize("scenario", sweep(SCENARIOS, always=SCENARIOS[:3]))
 def test_the_rule_holds(scenario, seed):
     run(scenario(), seed=seed)
 

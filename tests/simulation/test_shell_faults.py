@@ -185,6 +185,7 @@ def test_every_command_is_applied_once_and_answered_when_of_the_leader(fault: st
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "refusal",
     [Unavailable("no leader"), Busy("proposals", 2, 1), ProposalTooLarge(2, 1), PermissionDenied("no role")],
@@ -262,6 +263,7 @@ def test_a_membership_change_that_times_out_has_an_unknown_outcome():
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("prev_kv", [False, True], ids=["batched", "general"])
 def test_an_etcd_write_with_an_unknown_outcome_times_out_even_without_a_leader(prev_kv):
     async def main():

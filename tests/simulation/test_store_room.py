@@ -79,6 +79,7 @@ async def test_a_store_without_automatic_compaction_keeps_its_history():
         assert node.state_machine.versions.compacted == 0
 
 
+@pytest.mark.long
 @virtual
 async def test_a_store_with_room_keeps_its_history():
     async with one_node() as (node, put):
@@ -102,6 +103,7 @@ def test_overwrites_never_fill_the_memory(small_memory):
     scenario()
 
 
+@pytest.mark.long
 def test_a_deletion_frees_a_full_memory_without_a_compaction_by_hand(small_memory):
     @virtual
     async def scenario():

@@ -119,11 +119,13 @@ async def remove_beside_a_lagging_voter(monkeypatch):
         assert len(leader.status().membership.voters) == 2
 
 
+@pytest.mark.long
 @virtual
 async def test_a_removal_waits_for_a_voter_that_only_lags_while_writes_continue(monkeypatch):
     await remove_beside_a_lagging_voter(monkeypatch)
 
 
+@pytest.mark.long
 @virtual
 async def test_a_removal_that_does_not_wait_for_a_lagging_voter_is_detected(monkeypatch):
     monkeypatch.setattr(reconfiguration, "check_stuck_voters", lambda *_: None)

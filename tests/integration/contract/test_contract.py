@@ -303,9 +303,9 @@ def followers_forward(monkeypatch):
     monkeypatch.setattr(SessionProposals, "begin", forwarding)
 
 
-@pytest.mark.parametrize("at", ["leader", "follower"])
-@pytest.mark.parametrize("hosting", ["embedded", "served"])
 @pytest.mark.parametrize("name", ["KeyValue", "SQL", "Events", "Objects", "Tutorial"])
+@pytest.mark.parametrize("hosting", ["embedded", "served"])
+@pytest.mark.parametrize("at", ["leader", "follower"])
 async def test_the_service_meets_the_contract(name, hosting, at, tmp_path, caplog, monkeypatch):
     caplog.set_level(logging.INFO, "replog.audit")
     monkeypatch.syspath_prepend(ROOT / "examples" / "lmdb_store")

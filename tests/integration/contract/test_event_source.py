@@ -40,6 +40,7 @@ def refusal_in(response):
     return json.loads(data)["error"]["type"]
 
 
+@pytest.mark.long
 def test_an_event_source_is_told_to_reconnect_while_its_node_has_no_leader(cluster):
     cluster.cut("n1")
     cluster.advance(10)

@@ -133,6 +133,7 @@ async def test_each_command_of_a_repeated_request_is_applied_once(tmp_path):
         assert await admin.http("POST", "/v1/x/twice", b"", [("idempotency-key", "new")]) == (200, b"[4,5]\n")
 
 
+@pytest.mark.long
 async def test_a_failing_route_has_a_truthful_status(tmp_path, monkeypatch):
     async with careless(tmp_path) as (node, _, writer, _):
         status, body = await writer.http("POST", "/v1/x/propose", b"refused")
@@ -150,6 +151,7 @@ async def test_a_failing_route_has_a_truthful_status(tmp_path, monkeypatch):
         assert {each.hook: each.count for each in node.status().application_failures}["route"] == 2
 
 
+@pytest.mark.long
 @virtual_time
 async def test_background_work_is_restarted_and_a_drain_can_still_propose():
     class Flaky(Service):

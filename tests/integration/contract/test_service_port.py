@@ -135,6 +135,7 @@ def charges(node):
 # -- order ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at", ["leader", "follower"])
 async def test_a_pipelined_read_sees_the_earlier_writes_and_no_later_one(at, tmp_path):
     authority = Authority(tmp_path)
@@ -183,6 +184,7 @@ async def test_the_commands_of_a_batch_are_refused_and_withdrawn_one_by_one():
         await until(lambda: not any(charges(node)))
 
 
+@pytest.mark.long
 async def test_pipelined_commands_are_in_flight_together():
     async with talking(3) as cluster, connected(node := await cluster.leader()) as client:
         writes = node.registry.get_sample_value("replog_persist_duration_seconds_count")
@@ -343,6 +345,7 @@ def limit_memory(node, limit_bytes):
     node._endpoints._client_service.shared.fit_to(limit_bytes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("request_line", ["query", "propose a"])
 async def test_the_pipelines_of_all_connections_share_one_budget(request_line):
     async with talking() as cluster, AsyncExitStack() as stack:

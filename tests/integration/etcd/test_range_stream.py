@@ -34,6 +34,7 @@ async def test_the_chunks_merge_to_the_response_of_range(etcd):
         assert max(each.ByteSize() for each in chunks) < 600_000
 
 
+@pytest.mark.long
 async def test_a_stream_keeps_its_revision_through_writes_and_a_compaction(etcd):
     await fill(etcd, 60)
     call = stream_of(etcd, pb.RangeRequest(key=b"k", range_end=b"l"))

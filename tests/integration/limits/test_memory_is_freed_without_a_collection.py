@@ -33,6 +33,7 @@ class Outcome:
     set_exception = set_result
 
 
+@pytest.mark.long
 async def test_a_proposal_that_backpressure_refuses():
     async with nodes(1, uncommitted_bytes_max=MIB) as cluster:
         node = await cluster.leader()

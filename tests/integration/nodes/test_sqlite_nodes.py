@@ -109,6 +109,7 @@ class Gated(Bank):
         return writer
 
 
+@pytest.mark.long
 async def test_a_long_command_is_not_restarted_for_an_early_checkpoint(tmp_path):
     cluster, (config,) = configs(tmp_path, 1, snapshot_entries=100_000, snapshot_replay_seconds=0.3)
     bank = Gated()

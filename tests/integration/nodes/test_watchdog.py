@@ -261,7 +261,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_no_watchdog_runs_under_gevent() -> None:
     pytest.importorskip("gevent")
     assert subprocess.check_output([sys.executable, "-c", UNDER_GEVENT], timeout=60).strip() == b"1"

@@ -80,6 +80,7 @@ async def test_it_takes_no_second_member(tmp_path):
             await node.change_membership([replog.AddLearner(node="n2", address="127.0.0.1:2")])
 
 
+@pytest.mark.long
 async def test_a_member_of_an_existing_cluster_needs_the_choice_and_then_keeps_its_data(tmp_path):
     addresses = {each.node_id: each.address for each in plan_nodes(str(tmp_path), 2, 0)}
 

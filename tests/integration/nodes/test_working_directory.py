@@ -97,6 +97,7 @@ async def test_a_client_connects_with_the_certificate_that_it_was_given(tmp_path
                 assert (await client.status())["node_id"] == "n1"
 
 
+@pytest.mark.long
 async def test_a_leader_calls_a_joining_node_back(tmp_path, elsewhere, monkeypatch):
     authority = Authority(tmp_path)
     authority.node("n1")

@@ -35,6 +35,7 @@ async def test_an_exception_leaves_the_block_of_a_job_without_a_quorum() -> None
             assert job.failures == 1
 
 
+@pytest.mark.long
 @testing.virtual_time
 async def test_an_abandoned_acknowledgement_fails_silently_when_the_node_stops() -> None:
     async def work() -> None:
@@ -82,6 +83,7 @@ async def retry_entering(access, outage) -> None:
         await asyncio.gather(*(each.leave() for each in pair))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("role", "fault"), [("leader", "cut"), ("follower", "kill"), ("client", "kill")])
 def test_a_participant_that_retries_entering_counts_once(role, fault) -> None:
     run(through_an_outage(role, fault, retry_entering), seed=2)
@@ -115,6 +117,7 @@ async def time_out_acquiring(access, outage) -> None:
     assert await access.lock("report").contenders() == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("role", "scenario"), [("leader", time_out_acquiring), ("follower", cancel_acquiring), ("client", cancel_acquiring)]
 )

@@ -81,6 +81,7 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.005)
 
 
+@pytest.mark.long
 def test_many_threads_share_a_node_and_a_client_and_each_call_counts_once(node: blocking.Node) -> None:
     counter = Counter()
     node.call(counter.set, 0)
@@ -458,6 +459,7 @@ def test_a_timeout_holds_while_the_loop_is_stalled_however_it_is_passed(node: bl
     stalled.result(20)
 
 
+@pytest.mark.long
 async def test_an_upgraded_node_in_a_thread_calls_with_the_signature_that_all_members_know() -> None:
     cluster, old, new = NodeCluster(3), Shop(), replog.named("Shop", NewShop())
     async with (

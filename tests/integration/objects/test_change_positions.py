@@ -63,6 +63,7 @@ def test_an_index_resumes_only_while_it_knows_its_cluster(is_embedded):
             run(consume(20, saved), seed=2)
 
 
+@pytest.mark.long
 @virtual
 async def test_a_node_that_has_caught_up_by_snapshot_serves_what_another_member_has():
     options = {"trailing_entries": 1, "segment_bytes_max": 4096, "cache_bytes": 1}
@@ -109,6 +110,7 @@ def test_a_retained_log_stays_readable_after_many_failed_commands(monkeypatch):
     run(main(), seed=1)
 
 
+@pytest.mark.long
 @virtual
 async def test_a_stream_outlasts_an_outage_until_its_client_is_closed(caplog):
     async with VirtualCluster(Pairs, count=1) as cluster:

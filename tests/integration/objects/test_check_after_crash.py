@@ -43,7 +43,7 @@ with allowing_old_versions():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_command_that_has_used_a_global_object_replays_as_on_the_node(tmp_path):
     def python(*arguments):
         command = [sys.executable, *arguments]

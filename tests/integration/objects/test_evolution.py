@@ -88,6 +88,7 @@ async def test_renames_and_a_migration_give_one_state_from_snapshots_and_from_lo
     assert "diverged" not in caplog.text
 
 
+@pytest.mark.long
 @virtual
 async def test_the_changes_of_a_renamed_class_include_those_under_its_former_name():
     async with Fleet(release_1) as fleet, fleet.client() as client:

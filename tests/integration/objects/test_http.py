@@ -176,6 +176,7 @@ async def test_a_table_that_ignores_the_fingerprint_is_noticed():
         await retries_run_once()
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_key_is_forgotten_with_its_session(monkeypatch):
     monkeypatch.setattr(Sessions.__init__, "__defaults__", (Limits(idle_ms=4_000),))
@@ -207,6 +208,7 @@ async def test_calls_and_keys_work_through_a_rolling_deployment():
         assert (shop["sales"], sorted(shop["catalog"])) == ([NewSale("tea", "green")], ["n1", "n2", "n3"])
 
 
+@pytest.mark.long
 @virtual_time
 async def test_without_a_quorum_or_room_a_call_says_whether_it_may_have_run():
     async with Fleet(Account) as fleet:
@@ -244,7 +246,7 @@ async def test_a_stopping_node_finishes_a_call_or_refuses_it_unapplied(is_leader
                     statuses.append((await ask(node, "/Account/add", {"amount": 1}, **key))[0])
 
         callers = asyncio.gather(*map(call, range(8)))
-        await fleet.advance(0.1)
+        await fleet.advance(0.02)
         await fleet.stop(node)
         await callers
 
@@ -269,6 +271,7 @@ async def test_an_unknown_outcome_has_its_documented_type():
         assert (status, error["type"]) == (504, "OutcomeUnknown")
 
 
+@pytest.mark.long
 async def test_roles_and_the_command_line_with_tls(tmp_path, capsys, caplog):
     caplog.set_level(logging.INFO, "replog.audit")
     authority = Authority(tmp_path)

@@ -44,6 +44,7 @@ async def test_the_block_is_cancelled_before_the_job_is_redelivered():
         assert await nodes.nodes["n1"].read(QUEUE.qsize) == 0
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_job_that_was_requested_during_an_outage_is_not_lost_at_once():
     async with cluster(Queue[int]) as nodes:

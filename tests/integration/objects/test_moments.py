@@ -145,6 +145,7 @@ def test_time_follows_the_leaders_clock_except_for_a_small_step_back(step_second
             clocks.virtual.pop()
 
 
+@pytest.mark.long
 def test_a_timer_gets_them_too():
     with cluster(Shop) as nodes:
         began = nodes.call(SHOP.place, "a").at

@@ -17,6 +17,7 @@ from tests.integration.objects.test_blocking import node_of
 from tests.unit.objects.samples import Flags
 
 
+@pytest.mark.long
 @settings(max_examples=100)
 @given(st.lists(st.tuples(st.sampled_from(["read", "write", "leave"]), st.sampled_from("abcde")), max_size=25))
 def test_the_holders_are_the_first_writer_or_all_leading_readers(steps):
@@ -62,6 +63,7 @@ def test_readers_share_the_lock_and_a_waiting_writer_holds_back_later_ones():
     run(main(), seed=1)
 
 
+@pytest.mark.long
 def test_a_dead_reader_expires():
     async def main():
         async with VirtualCluster(Flags) as cluster:

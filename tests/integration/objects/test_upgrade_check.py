@@ -139,6 +139,7 @@ class Counting(Store):
         return len(self.sales)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("cls", "says"), [("Refusing", "another outcome"), ("Counting", "'Store.visits' differs")])
 async def test_a_body_that_replays_differently_needs_a_clean_stop_and_a_new_version(node, tmp_path, capsys, cls, says):
     record, index = OutcomesFile(OS_FILE_SYSTEM, node.config.directory), node.applied_index
@@ -171,6 +172,7 @@ class Rated(Store):
         self.stars: int = 0
 
 
+@pytest.mark.long
 async def test_a_note_names_the_additions_that_a_rollback_would_delete(node, capsys):
     objects = f"Store={__name__}:Rated", "post=replog.objects:Queue[str]", "later=replog.objects:Queue[str]"
 
@@ -183,6 +185,7 @@ class Unvisited(Careless):
     put = Store.put
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("discard", "code"), [("Store.visit", 1), ("Store.visits,Store.visit", 0)])
 async def test_a_note_names_a_misspelt_path_in_discard(node, capsys, discard, code):
     objects = f"Store={__name__}:Unvisited", "post=replog.objects:Queue[str]"
@@ -207,6 +210,7 @@ async def test_migrations_are_tried_on_the_data_of_a_directory_that_stays_as_it_
     assert contents(tmp_path) == before
 
 
+@pytest.mark.long
 async def test_a_past_migration_that_cannot_be_replayed_leads_to_a_snapshot(node):
     class Doubled(Store):
         factor = 2
@@ -231,6 +235,7 @@ async def test_a_past_migration_that_cannot_be_replayed_leads_to_a_snapshot(node
         await check()
 
 
+@pytest.mark.long
 async def test_the_command_prints_its_findings_and_exits_with_1_for_an_error(node, capsys):
     async def replog_check(*arguments):
         code = await asyncio.to_thread(run, ["check", *arguments])

@@ -121,6 +121,7 @@ async def test_who_waits_through_a_client_that_is_closed_or_has_no_cluster_is_to
                     pass
 
 
+@pytest.mark.long
 @virtual_time
 async def test_who_gives_up_after_a_second_does_so_without_a_majority_too() -> None:
     async with VirtualCluster(lambda: [Queue[str]()]) as cluster:

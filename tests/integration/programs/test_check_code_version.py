@@ -17,6 +17,7 @@ from tests.unit.objects.releases import Store
 OBJECTS = "tests.unit.objects.releases:Store,sales=replog.objects:Queue[tests.unit.objects.releases.Sale]"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("app", [OBJECTS, "sql", "examples.counter:Counter"])
 async def test_only_another_code_version_is_noted(app, tmp_path, capsys):
     address = f"127.0.0.1:{free_ports(1)[0]}"

@@ -10,6 +10,7 @@ from replog.server.config_file import load
 from tests.integration.restore.clusters import configure, replog, restore_all
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_objects_keep_their_state_and_fencing_tokens_rise(tmp_path, has_snapshot):
     def node_of(config):

@@ -4,6 +4,8 @@ import asyncio
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from replog.client import AdminClient
 from replog.client.cluster_report import report_of
 from replog.errors import ConfigError
@@ -26,6 +28,7 @@ async def until_warned(node, *kinds):
     return " ".join(node.status().warnings.values())
 
 
+@pytest.mark.long
 async def test_certificates_that_expire_or_cannot_be_loaded(tmp_path, caplog):
     authority = Authority(tmp_path)
     async with nodes(1, authority=authority) as cluster:

@@ -38,6 +38,7 @@ def test_distinct_statements_do_not_fill_the_memory(auto, verb):
     assert used() - before < 6 * MIB
 
 
+@pytest.mark.long
 def test_a_transaction_whose_statements_would_fill_it_is_refused_before_its_commit(auto):
     auto.execute("BEGIN")
     with pytest.raises(sqlite3.OperationalError, match="out of memory"):
@@ -128,6 +129,7 @@ def test_invalid_text_under_the_lock_fails_only_its_read(padding, text, auto):
     assert column(auto, "SELECT count(*) FROM other") == [1]
 
 
+@pytest.mark.long
 def test_small_reads_under_the_lock_are_not_compiled_again(auto, monkeypatch):
     monkeypatch.setattr("replog.sqlite.engine.compiled", None)
     auto.execute("BEGIN IMMEDIATE")

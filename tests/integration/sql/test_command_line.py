@@ -64,6 +64,7 @@ def test_a_comment_ends_with_its_line_if_lines_end_with_cr(option, sql, connect,
     assert column(connect(), "SELECT v FROM m") == ["a\n-- b\n", 2]
 
 
+@pytest.mark.long
 def test_an_error_has_its_line_if_lines_end_with_cr(sql):
     assert sql("--", f"{OLD_MAC}oops")[2].endswith("in line 8: oops;\n")
 
@@ -132,6 +133,7 @@ def test_an_import_keeps_rowids_generated_columns_and_virtual_tables(sql, auto, 
             assert auto.execute(query).fetchall() == source.execute(query).fetchall() != []
 
 
+@pytest.mark.long
 def test_a_bad_import_changes_nothing(sql, connect, tmp_path):
     path = tmp_path / "in"
     text, image = "\n".join(dump(path, PLAIN)).encode(), path.read_bytes()

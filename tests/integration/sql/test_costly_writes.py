@@ -229,17 +229,20 @@ def runs_of(sql, values, rows, db, statements_run):
     return min(counts)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("orders")
 def test_a_write_with_a_timeout_has_a_dry_run_unless_its_search_is_short(connect, statements_run):
     db = connect(isolation_level=None, statement_timeout=AMPLE_SECONDS)
     assert [runs_of(*each[:3], db, statements_run) == 1 for each in SEARCHES] == [each[3] for each in SEARCHES]
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("orders")
 def test_without_a_timeout_a_search_needs_no_dry_run(auto, statements_run):
     assert {runs_of(*each[:3], auto, statements_run) for each in SEARCHES} == {1}
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("orders")
 def test_a_write_with_a_timeout_commits_although_each_proposal_meets_a_busy_thread(node, connect, monkeypatch):
     db, proposals, screen = connect(isolation_level=None, statement_timeout=AMPLE_SECONDS), [], writers.Writers.screen

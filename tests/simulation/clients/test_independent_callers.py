@@ -121,6 +121,7 @@ async def callers_of_an_isolated_leader_give_up():
         assert await applied(leader) == [1, 2, 5, 6, 7, 9], "an abandoned command was sent"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", sweep(range(3)))
 def test_a_former_leader_does_not_resend_an_abandoned_command(seed):
     run(callers_of_an_isolated_leader_give_up(), seed=seed)
@@ -171,6 +172,7 @@ async def timeouts_in_an_outage(*, in_one_call):
         assert not follower._group.writes.is_forwarding(), "the node keeps commands that no caller awaits"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("in_one_call", [True, False])
 def test_a_node_keeps_no_command_after_its_timeout(in_one_call):
     run(timeouts_in_an_outage(in_one_call=in_one_call), seed=1)
@@ -242,6 +244,7 @@ async def deletions_among_refused_writes(kind):
         assert cluster.nodes[await cluster.leader()].state_machine.numbers["delete"] == list(range(1, 30, 3))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["client", "leader", "follower"])
 def test_each_command_of_a_batch_succeeds_or_fails_by_itself(kind):
     run(deletions_among_refused_writes(kind), seed=1)

@@ -145,6 +145,7 @@ async def on_nodes_and_clients():
             assert await texts(reader.changes(STOCK, since=0)) == OF_STOCK
 
 
+@pytest.mark.long
 def test_each_change_arrives_once_and_in_order_without_the_class_that_made_it():
     run(on_nodes_and_clients(), seed=1)
 
@@ -161,6 +162,7 @@ async def a_waiting_reader():
         assert await client.read_with_index(STOCK.get) == (100, change.index)
 
 
+@pytest.mark.long
 def test_a_timer_wakes_a_waiting_client_and_has_the_index_of_the_state_that_it_made():
     run(a_waiting_reader(), seed=1)
 
@@ -194,6 +196,7 @@ async def resuming():
         assert len({each.index for each in found[3:6]}) == 1, "two timers and a command share no entry"
 
 
+@pytest.mark.long
 def test_a_reader_resumes_after_any_change_and_neither_skips_nor_repeats_one():
     run(resuming(), seed=1)
 
@@ -214,6 +217,7 @@ async def a_restart_from_snapshots():
             assert await texts(reader.changes(STOCK, since=0)) == 2 * OF_STOCK
 
 
+@pytest.mark.long
 def test_the_changes_survive_a_restart_from_a_snapshot():
     run(a_restart_from_snapshots(), seed=1)
 
@@ -238,6 +242,7 @@ async def a_catch_up_by_snapshot():
                 assert await texts(reader.changes(STOCK, since=0)) == 2 * OF_STOCK
 
 
+@pytest.mark.long
 def test_a_node_that_has_caught_up_by_a_snapshot_reports_the_changes_before_and_after_it():
     run(a_catch_up_by_snapshot(), seed=1)
 
@@ -261,6 +266,7 @@ async def a_repair():
                 assert await texts(node.changes(STOCK, since=0)) == OF_STOCK
 
 
+@pytest.mark.long
 def test_a_node_that_has_the_entries_but_not_their_effects_reports_no_stream_with_gaps():
     run(a_repair(), seed=1)
 

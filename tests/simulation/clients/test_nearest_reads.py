@@ -79,6 +79,7 @@ async def test_reads_find_the_nearest_node_from_any_address_and_stay_there_after
         assert await readers(cluster, client, 5) == ([near], pytest.approx(0.002, abs=0.001))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("fault", "pause_max"), [("stop", 0.2), ("kill", 0.2), ("cut", 3)])
 @virtual
 async def test_reads_move_when_their_node_fails_and_return_with_it(fault, pause_max):
@@ -96,6 +97,7 @@ async def test_reads_move_when_their_node_fails_and_return_with_it(fault, pause_
         assert (await readers(cluster, client, 15))[0] == [middle, near]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("max_age", [0.5, None])
 @virtual
 async def test_reads_leave_a_node_that_is_cut_off_from_its_peers(max_age):
@@ -119,6 +121,7 @@ async def test_reads_continue_without_a_quorum():
         assert (await readers(cluster, client, 10))[0] == [near]
 
 
+@pytest.mark.long
 @virtual
 async def test_reads_follow_a_lasting_change_of_distance_but_not_jitter():
     async with regions() as (cluster, near, middle, _), cluster.client(read_nearest=True) as client:

@@ -176,6 +176,7 @@ async def with_full_disk(cluster, client):
             await client.propose(b"a 0")
 
 
+@pytest.mark.long
 @virtual
 async def test_writes_that_a_full_disk_refuses_add_nothing_to_the_log():
     async with VirtualCluster(Deletes, count=1) as cluster, cluster.client() as client:
@@ -189,6 +190,7 @@ async def test_writes_that_a_full_disk_refuses_add_nothing_to_the_log():
         assert cluster.nodes["n1"].status().last_index == last_index
 
 
+@pytest.mark.long
 @virtual
 async def test_a_deletion_does_not_queue_behind_writes_that_a_full_disk_refuses():
     async def write():
@@ -283,6 +285,7 @@ async def test_a_command_whose_shorter_timeout_has_passed_unsent_leaves_its_batc
         assert (await first, await last, await applied(client)) == (b"0", b"2", [0, 2])
 
 
+@pytest.mark.long
 @virtual
 async def test_a_renewal_shares_no_batch_with_writes_that_a_full_disk_refuses():
     async def renew():

@@ -38,6 +38,7 @@ async def stop_under_traffic(count, is_leader):
         assert sorted(cluster.nodes[name].state_machine.commands) == sorted(acknowledged) != []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "is_leader"), [(3, False), (3, True), (1, True)])
 @pytest.mark.parametrize("seed", range(3))
 def test_no_outcome_is_left_unknown(count, is_leader, seed):
@@ -83,6 +84,7 @@ async def unapplied_after_a_leaders_stop():
         return replica.core.last_index - replica.applied_index
 
 
+@pytest.mark.long
 def test_a_former_leader_applies_what_it_has_stored_during_the_wait():
     def unapplied():
         return sum(run(unapplied_after_a_leaders_stop(), seed=seed) for seed in range(3))

@@ -31,6 +31,7 @@ async def test_it_ends_when_the_node_fails():
             await add(cluster.nodes["n1"])
 
 
+@pytest.mark.long
 @virtual
 async def test_it_proceeds_when_a_retried_restore_brings_the_announcement(monkeypatch):
     def fail_once(*_):

@@ -73,7 +73,7 @@ def allowed(state, entry):
     return {"refused"}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["store", pytest.param("objects", marks=pytest.mark.long)])
 @pytest.mark.parametrize(
     "state",

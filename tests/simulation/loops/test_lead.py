@@ -12,6 +12,7 @@ from replog.testing import virtual_time
 from tests.simulation.loops.support import Terms, now, running
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_leader_that_is_cut_off_stops_before_its_successor_starts_and_stands_again():
     async with running() as (cluster, _), cluster.client() as first, cluster.client() as second:

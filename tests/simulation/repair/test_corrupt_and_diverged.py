@@ -83,6 +83,7 @@ async def test_the_two_repairs_share_one_slow_transfer():
         await victim.recover_under_load(30)
 
 
+@pytest.mark.long
 @virtual
 async def test_a_donor_whose_snapshots_are_all_corrupt_is_replaced():
     async with victim_among(3, bytes_per_second=0) as victim:
@@ -92,6 +93,7 @@ async def test_a_donor_whose_snapshots_are_all_corrupt_is_replaced():
         await victim.recover_under_load(15)
 
 
+@pytest.mark.long
 @virtual
 async def test_a_peer_outside_the_majority_is_not_asked():
     async with victim_among(5, bytes_per_second=4096) as victim:
@@ -138,6 +140,7 @@ SECOND_REQUESTER = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("test", "symptom"),
     [

@@ -37,6 +37,7 @@ def test_a_scrub_repairs_every_node_in_place_without_an_election(how):
     run(main())
 
 
+@pytest.mark.long
 def test_a_leader_repairs_an_entry_that_a_lagging_follower_needs():
     async def main():
         async with scene_with(commands=1, **UNCACHED) as scene:
@@ -96,6 +97,7 @@ def test_an_unapplied_entry_that_the_peers_have_compacted_comes_in_a_snapshot():
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", sweep(["flipped", "truncated", "missing"]))
 def test_a_leader_replaces_a_corrupt_snapshot_that_a_follower_needs(how):
     async def main():
@@ -119,6 +121,7 @@ def test_a_leader_replaces_a_corrupt_snapshot_that_a_follower_needs(how):
     run(main())
 
 
+@pytest.mark.long
 def test_a_snapshot_that_is_corrupted_as_it_is_received_is_never_restored():
     async def main():
         async with scene_with(commands=1) as scene:
@@ -197,6 +200,7 @@ def test_the_corrupt_bytes_that_are_kept_stay_within_their_limit():
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("link", sweep(["slow", "interrupted", "rare chunks"]))
 def test_a_long_transfer_under_load_replaces_a_corrupt_entry(link):
     """Each donor's snapshot has another index, so a switch starts over."""

@@ -36,6 +36,7 @@ def revoked(shop):
     return set(read_revoked(str(shop.world.directory / "alpha/store/certificates/node1/revoked.txt")))
 
 
+@pytest.mark.long
 def test_the_first_start_lists_each_step_once_and_ends_with_its_verdict(new_operator):
     add_service("web")
 
@@ -46,10 +47,12 @@ def test_the_first_start_lists_each_step_once_and_ends_with_its_verdict(new_oper
     assert lines[-1] == "Finished release 1. These are healthy: node1, node2, node3, web."
 
 
+@pytest.mark.long
 def test_a_misspelt_name_of_a_log_is_answered_with_the_services_too(shop):
     assert "there is no log of wbe. There are those of node1, node2, node3, web\n" in shop.refusal("logs wbe")
 
 
+@pytest.mark.long
 def test_callers_follow_the_nodes_in_an_upgrade_and_precede_them_in_a_rollback(shop):
     assert shop.deploy("second").count("These are healthy: node1, node2, node3, web.") == 1
     shop("rollback")

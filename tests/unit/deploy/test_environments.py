@@ -27,6 +27,7 @@ def both(operator):
     return operator
 
 
+@pytest.mark.long
 def test_each_environment_has_its_own_cluster(both):
     both("--env staging up")
     both.deploy("second", "--env staging")
@@ -46,6 +47,7 @@ def test_each_environment_has_its_own_cluster(both):
     )
 
 
+@pytest.mark.long
 def test_a_client_command_ignores_the_variables_of_another_cluster(both):
     both("up --env=staging")
 
@@ -57,6 +59,7 @@ def test_a_client_command_ignores_the_variables_of_another_cluster(both):
     assert Path(where.tls.key).samefile(".replog/hosts.staging/certificates/client/tls.key")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", [["compose", "restore", "s3://x"], ["compose", "upgrade"], ["status"]])
 @pytest.mark.parametrize("name", ["stagign", ""])
 def test_a_wrong_name_never_selects_production(both, command, name):
@@ -65,6 +68,7 @@ def test_a_wrong_name_never_selects_production(both, command, name):
     assert (done.code, "it has staging" in done.err) == (2, True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("line", ["REPLOG_BACKUP_TO=s3://production/", "REPLOG_CLUSTER_ID=compose"])
 def test_a_shared_location_or_id_is_refused_for_staging_alone(both, line):
     Host().append("replog.staging.env", f"{line}\n")
@@ -73,6 +77,7 @@ def test_a_shared_location_or_id_is_refused_for_staging_alone(both, line):
     both("upgrade")
 
 
+@pytest.mark.long
 def test_a_copied_inventory_is_refused(both):
     shutil.copy("replog-hosts.toml", "replog-hosts.test.toml")
     assert both.run("init").code == 0
@@ -81,6 +86,7 @@ def test_a_copied_inventory_is_refused(both):
     assert both.world.outages == 0
 
 
+@pytest.mark.long
 def test_a_clone_gets_the_files_of_every_environment(both):
     shutil.rmtree(".replog")
     assert "run `replog init`" in both.refusal("--env staging up")

@@ -246,6 +246,7 @@ def test_a_clone_without_the_authority_changes_no_certificate(volumes, monkeypat
         certificates(volumes).update()
 
 
+@pytest.mark.long
 def test_a_new_key_revokes_the_former_one_whichever_clone_issued_it(volumes, monkeypatch, tmp_path):
     become_a_teammate(monkeypatch, with_authority=True)
     former = set()
@@ -271,6 +272,7 @@ def test_a_locked_node_stays_locked_with_a_new_key(volumes):
     assert len([*LISTED.kept.glob("certificates*/authority/ca.key")]) == 2
 
 
+@pytest.mark.long
 def test_the_nodes_follow_a_rotation_with_their_keys(volumes):
     keys, former = [each.key() for each in volumes.values()], volumes["node1"].files()["ca.crt"]
 

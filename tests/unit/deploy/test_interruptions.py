@@ -122,6 +122,7 @@ def test_no_later_command_deploys_a_rejected_image(operator):
         assert set(operator.world.running().values()) == {"first"}
 
 
+@pytest.mark.long
 def test_a_successor_that_has_never_run_does_not_replace_a_running_node(operator):
     host = operator.world.hosts["alpha"]
     (running,) = host.containers
@@ -132,6 +133,7 @@ def test_a_successor_that_has_never_run_does_not_replace_a_running_node(operator
     assert host.containers == [running]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("label", ["oneoff=True", "project=other", "service=exporter"])
 def test_other_containers_are_left_alone(operator, label):
     host, (key, value) = operator.world.hosts["gamma"], label.split("=")
@@ -143,6 +145,7 @@ def test_other_containers_are_left_alone(operator, label):
     assert host.containers == [other]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("line", ["upgrade", "restore s3://bucket"])
 def test_no_node_stops_if_the_last_one_could_not_get_its_name(operator, line):
     host = operator.world.hosts["gamma"]
@@ -157,6 +160,7 @@ def test_no_node_stops_if_the_last_one_could_not_get_its_name(operator, line):
     operator(line)
 
 
+@pytest.mark.long
 def test_a_lock_excludes_other_commands_from_any_host_while_its_container_runs(operator):
     host = operator.world.hosts["gamma"]
     host.set_running(left := host.create(f"{project()}-operation"))
@@ -167,6 +171,7 @@ def test_a_lock_excludes_other_commands_from_any_host_while_its_container_runs(o
     operator("up")
 
 
+@pytest.mark.long
 def test_a_command_that_has_lost_its_lock_stops_no_node(operator, monkeypatch):
     def lose_the_locks(*_, **__):
         for host in operator.world.hosts.values():

@@ -51,6 +51,7 @@ def _nodes_always_trust_each_other(clone, monkeypatch, volumes):
     monkeypatch.setattr(Volume, "shell", checked)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_both_kinds_of_client_work_until_the_former_ca_is_dropped(volumes, monkeypatch, is_lost):
     old = issue("old")
@@ -81,6 +82,7 @@ def test_a_clone_with_the_former_ca_undoes_nothing(volumes, monkeypatch, tmp_pat
         certificates(volumes).drop_superseded()
 
 
+@pytest.mark.long
 def test_a_copy_from_the_overlap_does_not_bring_the_former_ca_back(volumes, monkeypatch, tmp_path):
     old = issue("old")
     certificates(volumes).add_authority()
@@ -106,6 +108,7 @@ def test_a_host_can_be_replaced_during_the_overlap(volumes, monkeypatch):
     assert former_key in volumes["node1"].revoked()
 
 
+@pytest.mark.long
 def test_a_host_that_has_missed_both_steps_gets_a_new_key(volumes):
     absent = volumes.pop("node3")
     certificates(volumes).add_authority()

@@ -34,6 +34,7 @@ def commit():
     return subprocess.run(["sh", "-ec", script], capture_output=True, text=True, check=True).stdout.strip()
 
 
+@pytest.mark.long
 def test_the_history_has_each_commit_and_operator(operator, monkeypatch):
     monkeypatch.setenv("USER", "operator's\x1b name")
     Path("code").write_text("second")
@@ -69,6 +70,7 @@ def test_a_rollback_builds_nothing_and_a_repetition_goes_no_further(operator):
     assert (code_of(operator), operator.world.builds, operator.world.outages) == ("first", 3, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("code", ["", "rejected", "crashes"])
 def test_a_rollback_after_failed_upgrades_undoes_only_those(operator, code):
     operator.deploy("second")
@@ -81,6 +83,7 @@ def test_a_rollback_after_failed_upgrades_undoes_only_those(operator, code):
     assert (code_of(operator), operator.world.outages) == ("second", 0)
 
 
+@pytest.mark.long
 def test_a_rollback_is_checked_against_the_data(operator):
     operator.deploy("second")
     operator.world.rejected = "first"  # as if the second release had migrated the data
@@ -95,6 +98,7 @@ def test_a_rollback_is_checked_against_the_data(operator):
     assert code_of(operator) == "first"
 
 
+@pytest.mark.long
 def test_a_rollback_brings_back_the_settings_and_leaves_the_files(operator):
     Host().append("replog.env", "REPLOG_LOG_LEVEL=debug\n")
     operator("upgrade --no-build")
@@ -112,6 +116,7 @@ def discards(operator):
     return set(operator.world.settings("REPLOG_DISCARD").values())
 
 
+@pytest.mark.long
 def test_a_confirmation_lasts_for_one_command(operator):
     operator.deploy("second")
     operator.world.lacking = "first"
@@ -123,6 +128,7 @@ def test_a_confirmation_lasts_for_one_command(operator):
     assert not [path for path in operator.root.rglob("*") if path.is_file() and b"Shop.promos" in path.read_bytes()]
 
 
+@pytest.mark.long
 def test_a_misspelt_confirmation_is_refused_and_not_advised(operator):
     operator.deploy("second")
     assert "nothing to discard at Shop.promo;" in operator.refusal("rollback --discard Shop.promo")
@@ -136,6 +142,7 @@ def test_a_misspelt_confirmation_is_refused_and_not_advised(operator):
     assert code_of(operator) == "second"
 
 
+@pytest.mark.long
 def test_a_rollback_warns_that_the_clone_still_has_the_bad_code(operator):
     good = commit()
     operator("upgrade")
@@ -149,12 +156,14 @@ def test_a_rollback_warns_that_the_clone_still_has_the_bad_code(operator):
     assert "differs" not in operator("rollback")
 
 
+@pytest.mark.long
 def test_an_unfinished_upgrade_names_the_node_that_may_be_stopped(operator):
     Path("code").write_text("crashes")
 
     assert "and node1 may be stopped" in operator.refusal("upgrade")
 
 
+@pytest.mark.long
 def test_a_host_that_has_missed_a_confirmation_gets_it_and_then_all_lose_it(operator):
     operator.deploy("second")
     operator.world.lacking = "first"
@@ -166,6 +175,7 @@ def test_a_host_that_has_missed_a_confirmation_gets_it_and_then_all_lose_it(oper
     assert (code_of(operator), discards(operator)) == ("first", {None})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("file", "line", "advice"),
     [
@@ -187,6 +197,7 @@ def test_a_setting_in_the_wrong_place_stops_an_upgrade_but_no_rollback(operator,
     operator("upgrade")
 
 
+@pytest.mark.long
 def test_a_restore_has_a_row_and_does_not_hide_the_release_before_it(operator):
     operator.deploy("second")
     operator("restore s3://bucket")
@@ -196,6 +207,7 @@ def test_a_restore_has_a_row_and_does_not_hide_the_release_before_it(operator):
     assert code_of(operator) == "first"
 
 
+@pytest.mark.long
 def test_a_rollback_never_returns_a_node_to_its_former_disk(operator):
     definition = Path("compose.hosts.yaml")
     definition.write_text(definition.read_text().replace("- data:", "- /mnt/large:"))
@@ -206,6 +218,7 @@ def test_a_rollback_never_returns_a_node_to_its_former_disk(operator):
     assert operator.world.hosts["beta"].container()["Mounts"][0]["Source"] == "/mnt/large"
 
 
+@pytest.mark.long
 def test_the_hosts_keep_the_images_of_three_releases(operator):
     for code in ("second", "third", "fourth"):
         operator.deploy(code)
@@ -216,6 +229,7 @@ def test_the_hosts_keep_the_images_of_three_releases(operator):
     assert "no node has had a release 9" in operator.refusal("rollback 9")
 
 
+@pytest.mark.long
 def test_the_history_outlives_all_of_its_first_hosts(operator):
     operator.deploy("second")
     operator("replace alpha delta")
@@ -226,6 +240,7 @@ def test_the_history_outlives_all_of_its_first_hosts(operator):
     assert [each["release"] for each in history(operator)] == [1, 2, 3]
 
 
+@pytest.mark.long
 def test_a_cluster_of_an_earlier_replog_can_roll_its_first_upgrade_back(operator):
     for directory in operator.world.directory.glob("*/store/*/*/releases"):
         shutil.rmtree(directory)
@@ -241,6 +256,7 @@ def test_a_cluster_of_an_earlier_replog_can_roll_its_first_upgrade_back(operator
     assert code_of(operator) == "first"
 
 
+@pytest.mark.long
 def test_a_deployment_by_an_earlier_replog_is_not_undone(operator):
     for host in map(operator.world.hosts.get, THREE):
         host.container()["Image"] = "unrecorded"
@@ -253,6 +269,7 @@ def test_a_deployment_by_an_earlier_replog_is_not_undone(operator):
     assert code_of(operator) == "unrecorded"
 
 
+@pytest.mark.long
 def test_settings_that_another_tool_has_deployed_are_not_undone(operator):
     Host().append("replog.env", "REPLOG_BACKUP_TO=s3://bucket\n")
     for host in map(operator.world.hosts.get, THREE):
@@ -264,6 +281,7 @@ def test_settings_that_another_tool_has_deployed_are_not_undone(operator):
     assert (code_of(operator), set(operator.world.settings("REPLOG_BACKUP_TO").values())) == ("first", {"s3://bucket"})
 
 
+@pytest.mark.long
 def test_a_corrupt_record_is_read_from_another_host(operator):
     (operator.world.directory / "alpha/store/certificates/node1/releases/000001.json").write_text(
         '{"number": 1, "ima\n'
@@ -272,6 +290,7 @@ def test_a_corrupt_record_is_read_from_another_host(operator):
     assert [each["outcome"] for each in history(operator)] == ["finished"]
 
 
+@pytest.mark.long
 def test_the_history_names_a_user_whose_shell_sets_no_variable(operator, monkeypatch):
     for name in ("USER", "USERNAME", "LOGNAME", "LNAME"):
         monkeypatch.delenv(name, raising=False)
@@ -281,6 +300,7 @@ def test_the_history_names_a_user_whose_shell_sets_no_variable(operator, monkeyp
     assert history(operator)[-1]["operator"].startswith(f"{pwd.getpwuid(os.getuid()).pw_name} on ")
 
 
+@pytest.mark.long
 def test_an_edit_during_a_rollback_reaches_no_node(operator, monkeypatch):
     operator.deploy("second")
     start = SeveralHosts.start

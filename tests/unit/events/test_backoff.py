@@ -12,6 +12,7 @@ from tests.unit.events.test_client import event_log, now, virtual
 from tests.unit.events.test_job_queue import add_jobs, commit_all, worker
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [1, 3])
 @virtual
 async def test_the_listed_time_is_that_of_the_next_attempt(count, monkeypatch):

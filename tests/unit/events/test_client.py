@@ -185,6 +185,7 @@ async def test_a_subscription_from_a_future_time_skips_what_comes_before_it():
         assert (await waiting).data == b"due"
 
 
+@pytest.mark.long
 @virtual
 async def test_subscribers_and_consumers_wait_through_an_outage():
     async with event_log() as (cluster, log), log.consumer("c", None) as consumer:
@@ -233,6 +234,7 @@ async def test_a_cursor_of_a_recreated_cluster_is_refused():
                 await log.append("a", b"same")
 
 
+@pytest.mark.long
 @virtual
 async def test_retention_by_age_needs_no_appends_and_keeps_versions():
     async with event_log() as (_, log):

@@ -22,6 +22,7 @@ def count_calls(monkeypatch, owner, name, size=lambda _: 1):
     return counts
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_embedded", [False, True])
 @virtual
 async def test_idle_workers_write_nothing_for_a_job_that_another_takes(is_embedded):
@@ -134,6 +135,7 @@ def test_a_prefix_read_finds_what_a_search_of_the_whole_log_does(seed, make_driv
         assert read_prefix(driver, prefix, start, backwards=True) == [each for each in expected if each <= start][::-1]
 
 
+@pytest.mark.long
 @virtual
 async def test_a_subscriber_outlasts_the_forgetting_of_its_stream(monkeypatch):
     monkeypatch.setattr("replog.events.ledger.STREAMS_PER_MARK", 2)

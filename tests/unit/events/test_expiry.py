@@ -120,6 +120,7 @@ async def test_a_record_in_work_is_lost_only_if_its_attempt_fails(commits):
         assert await expired(log) == (not commits)
 
 
+@pytest.mark.long
 @virtual
 async def test_a_worker_that_keeps_losing_records_logs_once_a_minute(caplog):
     async with event_log() as (_, log), worker(log, prefix="in") as consumer:

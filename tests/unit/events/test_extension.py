@@ -79,6 +79,7 @@ def new_command(random):
     return random.choice(others) if random.random() < 0.5 else AppendFull(records, {}, None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 16))])
 def test_the_state_does_not_depend_on_batches_checkpoints_restarts_or_restores(
     make_driver, seed, tmp_path, monkeypatch

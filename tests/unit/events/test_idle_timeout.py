@@ -18,6 +18,7 @@ async def worker(steps, **options):
             yield log, consumer
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("seconds", "has_block", "idle_timeout"), [(8, True, 3), (25, True, 3), (8, False, 3), (1, True, 0)]
 )

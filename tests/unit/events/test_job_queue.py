@@ -76,6 +76,7 @@ class Killed(Exception):
 # -- pools and slow handlers --
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("options", "limit"), [({}, window.SIZE_MIN + 10), ({"max_in_flight": 4}, 4)])
 @virtual
 async def test_a_task_pool_gets_each_record_of_a_backlog_once_and_few_at_a_time(options, limit):
@@ -88,6 +89,7 @@ async def test_a_task_pool_gets_each_record_of_a_backlog_once_and_few_at_a_time(
         assert most <= limit
 
 
+@pytest.mark.long
 @virtual
 async def test_a_task_pool_whose_jobs_outlast_the_ttl_commits_each_once_and_is_advised(caplog):
     async with event_log() as (_, log):
@@ -99,6 +101,7 @@ async def test_a_task_pool_whose_jobs_outlast_the_ttl_commits_each_once_and_is_a
         assert caplog.text.count("a long job needs a `working_on` block") == 1
 
 
+@pytest.mark.long
 @virtual
 async def test_a_large_task_pool_is_filled():
     async def handle(record):
@@ -161,6 +164,7 @@ async def test_a_loop_that_collects_a_large_batch_is_not_held_up_for_good():
         assert len(set(batch)) == 300
 
 
+@pytest.mark.long
 @virtual
 async def test_a_skipped_record_comes_again_after_the_ttl_while_later_ones_are_committed():
     async with event_log() as (_, log), worker(log) as consumer:
@@ -212,6 +216,7 @@ async def test_a_hung_job_holds_its_stream_for_the_ttl_of_each_attempt(max_attem
         assert deliveries == [*((b"hangs", each) for each in range(count)), (b"next", count)]
 
 
+@pytest.mark.long
 @virtual
 async def test_a_block_keeps_its_claim_and_those_queued_behind_it_through_a_change_of_leader():
     async with event_log(3) as (cluster, log), worker(log) as consumer, worker(log, idle_timeout=10) as other:

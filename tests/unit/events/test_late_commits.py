@@ -107,6 +107,7 @@ async def test_a_reset_or_a_recovery_fences_the_former_holders_of_a_record_in_wo
             await slow.commit(record)
 
 
+@pytest.mark.long
 @virtual
 async def test_a_job_that_blocks_the_event_loop_is_committed_once_and_the_worker_names_the_cause(caplog):
     async def work():
@@ -206,6 +207,7 @@ def test_a_restart_does_not_change_which_former_holders_are_forgotten(make_drive
     assert drivers[0].service.state_digest() == drivers[1].service.state_digest()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("in_tasks", "max_attempts"), [(False, None), (False, 1), (True, None)])
 @virtual
 async def test_a_job_that_outlasts_its_claim_is_committed_once(in_tasks, max_attempts):

@@ -63,6 +63,7 @@ async def test_a_prefix_finds_its_records_among_many_others(caplog):
         assert "give the prefix 'order-'" in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shared", [False, True])
 @virtual
 async def test_other_streams_are_neither_lag_nor_loss_for_a_consumer_with_a_prefix(shared):
@@ -86,6 +87,7 @@ async def test_other_streams_are_neither_lag_nor_loss_for_a_consumer_with_a_pref
             await log.consumer("c", None).__aenter__()
 
 
+@pytest.mark.long
 @virtual
 async def test_passing_other_streams_commits_no_record_that_is_in_work():
     async with event_log() as (_, log):

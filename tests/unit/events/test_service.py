@@ -37,6 +37,7 @@ def segment_files(driver):
     return sorted(driver.directory.glob("events-*/records/*.wal"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 12))])
 def test_reads_match_a_list_wherever_checkpoints_restarts_and_restores_fall(make_driver, monkeypatch, seed):
     monkeypatch.setattr(ledger, "_VERSIONS_CACHED_MAX", 2)

@@ -17,6 +17,7 @@ from replog.objects import Dict
 from replog.objects.copying import Copier
 from replog.objects.old_rules.shadowed import CHECKED_CALLS
 from tests.support.object_states import shadowed
+from tests.support.sweeps import sweep
 from tests.unit.objects.samples import apply, snapshot, under_old_rules
 
 OUTSIDE = {}
@@ -150,7 +151,7 @@ def with_drift(size, *, is_shared=False):
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
-@pytest.mark.parametrize("size", [1, 12_000])
+@pytest.mark.parametrize("size", sweep([1, 12_000]))
 @pytest.mark.parametrize("key", [0, CHECKED_CALLS])
 def test_a_failure_keeps_values_from_an_unrecognized_source(key, size, is_shared, caplog):
     machine, desk, codes = with_drift(size, is_shared=is_shared)
@@ -210,6 +211,7 @@ def test_a_slow_failure_keeps_values_from_an_unrecognized_source():
     assert vars(desk) == acknowledged
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [Ticket, Model])
 def test_the_verification_copies_only_the_record_that_has_changed(kind, monkeypatch, caplog):
     desk = Desk(12_000, codes := Dict[int, int](), kind)

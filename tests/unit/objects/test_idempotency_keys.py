@@ -44,11 +44,13 @@ def more_keys_than_sessions():
         assert add(cluster, "a") == 7
 
 
+@pytest.mark.long
 def test_a_key_outlasts_more_keys_than_there_are_sessions(monkeypatch):
     limit(monkeypatch, sessions=3)
     more_keys_than_sessions()
 
 
+@pytest.mark.long
 def test_that_finds_a_table_which_evicts_keys(monkeypatch):
     limit(monkeypatch, sessions=3)
     mutant = Edit("replog.replica.sessions.table", "Sessions.late", "self._keeps_keys and", "False and")
@@ -56,6 +58,7 @@ def test_that_finds_a_table_which_evicts_keys(monkeypatch):
         more_keys_than_sessions()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at_leader", [True, False])
 def test_beyond_the_limit_a_new_key_waits_while_retries_and_clients_are_served(at_leader, monkeypatch):
     limit(monkeypatch, keys=3)

@@ -11,6 +11,7 @@ from replog.errors import WrongClass
 from replog.objects.binding import method_of
 from replog.objects.machine import ObjectMachine
 from replog.statemachine import CommandError
+from tests.support.sweeps import sweep
 from tests.unit.objects.random_programs import HELD, KINDS, WRITERS, Everything, Program, Refused, without_aliases
 
 
@@ -95,9 +96,9 @@ def run_against_model(seed, version=NEWEST_VERSION, calls=60):
             assert node.read(node.state.show) == model.show()
 
 
-@pytest.mark.parametrize("first", [0, 10, *(pytest.param(each, marks=pytest.mark.long) for each in range(20, 80, 10))])
+@pytest.mark.parametrize("first", sweep(range(0, 80, 5)))
 def test_a_hosted_object_equals_its_model(first, caplog):
-    for seed in range(first, first + 10):
+    for seed in range(first, first + 5):
         caplog.clear()
         run_against_model(seed)
         assert ("whole attributes" in caplog.text) == (through_object in WRITERS)

@@ -191,7 +191,10 @@ def passes(monkeypatch):
     return found
 
 
-@pytest.mark.parametrize(("size", "version"), [(20, VERSION_16), (4_000, VERSION_16), (20, NEWEST_VERSION)])
+@pytest.mark.parametrize(
+    ("size", "version"),
+    [(20, VERSION_16), pytest.param(4_000, VERSION_16, marks=pytest.mark.long), (20, NEWEST_VERSION)],
+)
 @pytest.mark.parametrize("way", WAYS)
 def test_each_object_ends_with_its_own_copy(way, size, version):
     machine, model = hosting(live := objects(size), version), objects(size)
@@ -222,6 +225,7 @@ def test_a_command_that_only_reads_a_large_attribute_is_searched_once(passes, ca
     assert not caplog.text
 
 
+@pytest.mark.long
 def test_a_restarted_node_knows_which_commands_share_through_an_attribute():
     machine = under_old_rules(live := objects(4_000))
     apply(machine, live["shop"].run, "read", 1, Order())
@@ -261,6 +265,7 @@ def test_a_failed_command_that_replaced_a_value_by_an_equal_one_shares_nothing()
     assert_separate(machine, live, objects(20))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 30))])
 def test_generated_commands_agree_with_the_rule_through_restarts(seed, caplog):
     random, size = Random(seed), 20 if seed % 2 else 150
@@ -283,6 +288,7 @@ def test_generated_commands_agree_with_the_rule_through_restarts(seed, caplog):
     assert "ERROR" not in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", [14, 15])
 def test_an_earlier_version_takes_snapshots_and_the_upgrade_separates_its_values(version):
     machine, model = hosting(live := objects(4_000), version), objects(4_000)

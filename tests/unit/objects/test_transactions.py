@@ -743,6 +743,7 @@ def test_a_container_in_a_call_looks_like_a_plain_one(node, value):
         assert (found, type(found)) == (view(value), type(view(value)))
 
 
+@pytest.mark.long
 def test_a_large_state_is_digested_in_steps_as_it_was_captured():
     node = Node(Store(LARGE))
     node.machine.announce(node.machine.announcement(["n1"], {"n1": node.machine.known_commands()}))

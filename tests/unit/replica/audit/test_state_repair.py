@@ -155,6 +155,7 @@ def test_a_requested_transfer_gives_way_to_a_leader_that_is_not_a_donor() -> Non
     assert states(cluster)[0] == states(cluster)[2]
 
 
+@pytest.mark.long
 def test_a_donor_whose_snapshots_cannot_be_restored_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     """The state grows, so each transfer gets further than the one before."""
     cluster = forgetful_cluster("n3")
