@@ -41,6 +41,7 @@ def deploy(cluster: Cluster, history: History, release: Release, remedy: str, *,
     else:
         replace_nodes_first(cluster, remedy, keeper)
     discarding.end(cluster, checks=checks)
+    cluster.remedy = "all containers have the change, but the history does not say so yet. Repeat the command"
     _finish(cluster, history, release)
     cluster.remedy = ""
     cluster.show_status(cluster.current_nodes()[0])

@@ -91,6 +91,21 @@ def test_a_repetition_finishes_the_operation(new_operator, name, kills):
     check_repetitions(new_operator, name, kills=kills)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("line", ["upgrade", "rollback"])
+def test_an_interruption_after_the_last_container_says_to_repeat_the_command(operator, line, monkeypatch):
+    def interrupt(_cluster):
+        raise KeyboardInterrupt
+
+    operator.deploy("second")
+    Path("code").write_text("third")
+    with monkeypatch.context() as patch:
+        patch.setattr("replog.deploy.cluster.Cluster.update_helpers", interrupt)
+        assert "Repeat the command" in operator.attempt(line).err
+
+    assert "Finished release" in operator(line)
+
+
 @pytest.mark.slow
 def test_a_repetition_finishes_an_upgrade_at_some_steps(new_operator):
     check_repetitions(new_operator, "upgrade", kills=True, stride=13)
