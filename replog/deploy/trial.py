@@ -28,6 +28,8 @@ _LIST_BACKUPS: Final = r"""
 _OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER", "REPLOG_CERTIFICATES")
 _DISCARDABLE: Final = re.compile(r"add '([^']+)' to the setting `discard`")
 _UNKNOWN_DISCARD: Final = re.compile(r"note: `discard` names '([^']+)'")
+_OLD_REPLOG: Final = "; upgrade replog (FormatUnknown)"
+"""The end of a release's refusal of a newer format. A rollback cannot take that advice."""
 _RESEMBLANCE: Final = 0.7
 
 
@@ -43,6 +45,12 @@ def check_release(cluster: Cluster, *, checks: bool, is_rollback: bool = False) 
     output = result.output.rstrip()
     if cluster.is_generated and not result.has_succeeded:
         output = _advise_discarding(cluster, output, is_rollback=is_rollback)
+    if is_rollback and _OLD_REPLOG in output:
+        output = output.replace(_OLD_REPLOG, "")
+        cluster.remedy += (
+            ". That release has an older replog, which cannot open the data any more. Check out its code, and run"
+            f" `{cluster.program} upgrade` with the present replog"
+        )
     if output:
         cluster.host.say(output, stderr=not result.has_succeeded)
     result.checked()

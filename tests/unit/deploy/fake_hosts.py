@@ -45,6 +45,7 @@ class World:
         self.steps, self.interrupt_at, self.kills, self.is_dead = 0, None, False, False
         self.builds = self.outages = 0
         self.had_leader, self.rejected = False, "rejected"
+        self.rejection = "the code cannot read the data"
         self.lacking = None
         """The image that lacks a stored attribute, until all nodes have run it with `discard`."""
         self.started = []
@@ -354,7 +355,7 @@ class Daemon:
     def run_once(self, words, image, variables):
         match words:
             case ["-euc", _, "check", "yes", *_] if image == self.world.rejected:
-                raise Failure("the code cannot read the data")
+                raise Failure(self.world.rejection)
             case ["-euc", _, "check", "yes", *_]:
                 paths = dict.fromkeys(filter(None, variables.get("REPLOG_DISCARD", "").split(",")), "")
                 notes = [f"note: {remedies.unknown_discard(each)}" for each in paths if each != "Shop.promos"]

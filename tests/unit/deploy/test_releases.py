@@ -12,6 +12,7 @@ import pytest
 
 from replog.deploy.host import Host
 from replog.deploy.hosts.cluster import SeveralHosts
+from replog.errors import FormatUnknown
 from tests.unit.deploy.fake_hosts import NAMES
 
 THREE = NAMES[:3]
@@ -81,6 +82,20 @@ def test_a_rollback_after_failed_upgrades_undoes_only_those(operator, code):
     assert ("all keep release 2" in operator("rollback")) == (code != "crashes")
 
     assert (code_of(operator), operator.world.outages) == ("second", 0)
+
+
+@pytest.mark.long
+def test_a_rollback_to_an_older_replog_is_not_told_to_upgrade_it(operator):
+    operator.deploy("second")
+    error = FormatUnknown("log entry 7", 17, 16, "cluster version")
+    operator.world.rejected, operator.world.rejection = "first", f"replog: {error} (FormatUnknown)"
+
+    refusal = operator.refusal("rollback")
+
+    assert "cluster version 17 is newer" in refusal
+    assert "upgrade replog" not in refusal
+    assert "Check out its code, and run `replog compose upgrade` with the present replog" in refusal
+    assert code_of(operator) == "second"
 
 
 @pytest.mark.long
