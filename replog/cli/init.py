@@ -120,7 +120,8 @@ def init(
 
     lines = [f"{outcome:<9}{path}" for path, outcome in files.items()]
     for each, report in zip(deployments, reports, strict=True):
-        lines += _describe(each, environment, report)
+        is_new = files[str(each.home / layout.SETTINGS)] == "created"
+        lines += _describe(each, environment, report, is_new=is_new)
         if "service_addresses" in report:
             lines.append(f"The service's own port will be at {report['service_addresses']}.")
         if (replaced := former[each.home]) and not service_of(each.app).continues(service_of(replaced)):
@@ -220,7 +221,7 @@ def _publishes_service_port(host: Host, home: str) -> bool:
     return _FIRST_SERVICE_VARIABLE in (host.read(f"{home}/{layout.generated_compose_file(host, home)}") or "")
 
 
-def _describe(deployment: Deployment, environment: Environment, report: dict[str, str]) -> list[str]:
+def _describe(deployment: Deployment, environment: Environment, report: dict[str, str], *, is_new: bool) -> list[str]:
     home, hosted = deployment.home, deployment.app
     hint = "To host your own class instead, run `replog init MODULE:CLASS` before the first start."
     what = "the key-value store" if hosted == KEY_VALUE else hosted
@@ -237,10 +238,12 @@ def _describe(deployment: Deployment, environment: Environment, report: dict[str
             *([hint] if deployment.is_provisional else []),
             *start,
         ]
+    program = f"{'' if home == Path() else f'cd {home} && '}replog compose"
     return [
         f"The project {report['project']} hosts {what}.",
         *([hint] if deployment.is_provisional else []),
-        f"Start it with: {'' if home == Path() else f'cd {home} && '}replog compose up",
+        f"Start it with: {program} up",
+        *([] if is_new else [f"If it runs already, deploy these files with: {program} upgrade"]),
         f"Its first node will be at {report['endpoint']}, and your client certificate in {report['certificates']}.",
     ]
 

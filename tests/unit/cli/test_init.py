@@ -224,6 +224,13 @@ def apps():
     return {home: layout.app_of(Host(), home) for home in layout.homes(Host())}
 
 
+def test_a_project_that_may_be_running_is_told_how_to_deploy_new_files(init, replog):
+    init("kv")
+    Path("Dockerfile").unlink()
+
+    assert "If it runs already, deploy these files with: replog compose upgrade" in replog("init").out
+
+
 def test_each_service_gets_a_directory_a_project_and_ports(init, replog):
     Path("shop.py").write_text("import replog\nclass Store(replog.StateMachine): ...\nclass Visits: ...")
 
