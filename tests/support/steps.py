@@ -75,6 +75,7 @@ STEPS = {
             "fault/operations/test_upgrade_of_each_kind.py",
         ],
         "third-party": ["deployment/", "fault/programs/", "fault/test_backup_s3.py"],
+        "project-images": ["deployment/test_project_"],
         "sql-applications": ["fault/sql_applications/"],
     },
     "exhaustive": {
