@@ -24,7 +24,7 @@ _PROTOCOL_METHODS = {"__init__", "__enter__", "__exit__", "__aenter__", "__aexit
 
 @functools.cache
 def load(tree):
-    with without_collections():  # which halves the time
+    with without_collections():
         return griffe.load("replog", search_paths=[tree], allow_inspection=False, try_relative_path=False)
 
 
