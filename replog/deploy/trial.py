@@ -20,6 +20,7 @@ _CHECK: Final = r"""
     [ -n "$1" ] && [ "$app" != kv ] && [ -e $REPLOG_DATA_DIR/hard_state ] || exit 0
     replog check "$app" --data-dir $REPLOG_DATA_DIR ${2:-}"""
 """Runs in the new image, beside the running node. The key-value store has no user code to check."""
+_PRINT_NEWEST_VERSION: Final = "from replog.cluster_version import NEWEST_VERSION; print(NEWEST_VERSION)"
 _LIST_BACKUPS: Final = r"""
     case ${REPLOG_BACKUP_TO:-} in *://*) ;; *) exit 0 ;; esac
     echo "$REPLOG_BACKUP_TO"
@@ -28,8 +29,6 @@ _LIST_BACKUPS: Final = r"""
 _OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER", "REPLOG_CERTIFICATES")
 _DISCARDABLE: Final = re.compile(r"add '([^']+)' to the setting `discard`")
 _UNKNOWN_DISCARD: Final = re.compile(r"note: `discard` names '([^']+)'")
-_OLD_REPLOG: Final = "; upgrade replog (FormatUnknown)"
-"""The end of a release's refusal of a newer format. A rollback cannot take that advice."""
 _RESEMBLANCE: Final = 0.7
 
 
@@ -41,16 +40,11 @@ def check_release(cluster: Cluster, *, checks: bool, is_rollback: bool = False) 
     # The data of a node that is down may be outdated, or be the reason why it is down.
     node = next(filter(cluster.is_ready, nodes), nodes[0])
     cluster.host.say(f"Checking the release against the data of {node}.")
+    _check_cluster_version(cluster, node)
     result = run_check(cluster, node, checks=checks, is_rollback=is_rollback)
     output = result.output.rstrip()
     if cluster.is_generated and not result.has_succeeded:
         output = _advise_discarding(cluster, output, is_rollback=is_rollback)
-    if is_rollback and _OLD_REPLOG in output:
-        output = output.replace(_OLD_REPLOG, "")
-        cluster.remedy += (
-            ". That release has an older replog, which cannot open the data any more. Check out its code, and run"
-            f" `{cluster.program} upgrade` with the present replog"
-        )
     if output:
         cluster.host.say(output, stderr=not result.has_succeeded)
     result.checked()
@@ -59,6 +53,18 @@ def check_release(cluster: Cluster, *, checks: bool, is_rollback: bool = False) 
     if checks:
         _check_backup_access(cluster, node)
     cluster.check_can_start(nodes)
+
+
+def _check_cluster_version(cluster: Cluster, node: str) -> None:
+    """Refuse an image whose replog cannot open the data. Only a running node tells its version."""
+    if (in_force := cluster.report(node).get("cluster_version")) is None:
+        return
+    printed = cluster.offline(node, "-c", _PRINT_NEWEST_VERSION, program="python3", streams=Streams.QUIET).checked()
+    if (newest := int(printed.split()[-1])) < in_force:
+        raise Failure(
+            f"the cluster has version {in_force}, and the replog in that image supports only up to {newest}. To deploy"
+            f" its code, check that out with the replog that the nodes run, and run: {cluster.program} upgrade"
+        )
 
 
 def _advise_discarding(cluster: Cluster, output: str, *, is_rollback: bool) -> str:

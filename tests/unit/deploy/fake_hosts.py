@@ -19,6 +19,7 @@ from types import SimpleNamespace
 
 import yaml
 
+from replog.cluster_version import NEWEST_VERSION
 from replog.deploy import env_file
 from replog.deploy.containers import DATA
 from replog.deploy.engine import Engine
@@ -45,7 +46,8 @@ class World:
         self.steps, self.interrupt_at, self.kills, self.is_dead = 0, None, False, False
         self.builds = self.outages = 0
         self.had_leader, self.rejected = False, "rejected"
-        self.rejection = "the code cannot read the data"
+        self.version, self.newest_versions = NEWEST_VERSION, {}
+        """The cluster version in force, and the newest one of each image with an older replog."""
         self.lacking = None
         """The image that lacks a stored attribute, until all nodes have run it with `discard`."""
         self.started = []
@@ -180,7 +182,7 @@ class Daemon:
         rows = [{"node": node, "address": address} for node, address in members.items()]
         spare = len(voters & self.world.answering(self.history)) - len(voters) // 2 - 1
         listed = {"voters": sorted(voters), "learners": sorted(members.keys() - voters), "nodes": rows}
-        return json.dumps(listed | {"failures_tolerated": spare})
+        return json.dumps(listed | {"failures_tolerated": spare, "cluster_version": self.world.version})
 
     def list_backups(self, variables):
         location = variables.get("REPLOG_BACKUP_TO", "")
@@ -355,13 +357,15 @@ class Daemon:
     def run_once(self, words, image, variables):
         match words:
             case ["-euc", _, "check", "yes", *_] if image == self.world.rejected:
-                raise Failure(self.world.rejection)
+                raise Failure("the code cannot read the data")
             case ["-euc", _, "check", "yes", *_]:
                 paths = dict.fromkeys(filter(None, variables.get("REPLOG_DISCARD", "").split(",")), "")
                 notes = [f"note: {remedies.unknown_discard(each)}" for each in paths if each != "Shop.promos"]
                 if image == self.world.lacking and "Shop.promos" not in paths:
                     raise Failure("\n".join([*notes, *remedies.with_setting([remedies.missing("Shop.promos")], paths)]))
                 return "\n".join(notes)
+            case ["-c", script] if "NEWEST_VERSION" in script:
+                return f"{self.world.newest_versions.get(image, NEWEST_VERSION)}\n"
             case ["-c", script] if "backup list" in script:
                 return self.list_backups(variables)
             case ["-euc", _, "found", member] | ["backup", "restore", _, "--initial-members", member, *_]:

@@ -12,7 +12,6 @@ import pytest
 
 from replog.deploy.host import Host
 from replog.deploy.hosts.cluster import SeveralHosts
-from replog.errors import FormatUnknown
 from tests.unit.deploy.fake_hosts import NAMES
 
 THREE = NAMES[:3]
@@ -85,17 +84,30 @@ def test_a_rollback_after_failed_upgrades_undoes_only_those(operator, code):
 
 
 @pytest.mark.long
-def test_a_rollback_to_an_older_replog_is_not_told_to_upgrade_it(operator):
+@pytest.mark.parametrize("command", ["rollback", "rollback --no-check", "upgrade"])
+def test_an_image_whose_replog_cannot_open_the_data_reaches_no_node(operator, command):
     operator.deploy("second")
-    error = FormatUnknown("log entry 7", 17, 16, "cluster version")
-    operator.world.rejected, operator.world.rejection = "first", f"replog: {error} (FormatUnknown)"
+    Path("code").write_text("first")
+    operator.world.newest_versions["first"] = 16
 
-    refusal = operator.refusal("rollback")
+    refusal = operator.refusal(command)
 
-    assert "cluster version 17 is newer" in refusal
-    assert "upgrade replog" not in refusal
-    assert "Check out its code, and run `replog compose upgrade` with the present replog" in refusal
+    assert "the cluster has version 17, and the replog in that image supports only up to 16" in refusal
+    assert "no node was changed" in refusal
     assert code_of(operator) == "second"
+
+    operator.deploy("first, with the present replog")
+    assert (code_of(operator), operator.world.outages) == ("first, with the present replog", 0)
+
+
+@pytest.mark.long
+def test_an_older_replog_returns_while_the_cluster_version_is_held(operator):
+    operator.world.version = operator.world.newest_versions["first"] = 16
+    operator.deploy("second")
+
+    operator("rollback")
+
+    assert code_of(operator) == "first"
 
 
 @pytest.mark.long
