@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 
 from replog.client.forwarder import Forwarder
-from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, ReplogError, SessionExpired
+from replog.errors import Busy, NodeStopped, NotLeader, OutcomeUnknown, ReplogError, SessionExpired
 from replog.node.group_context import GroupContext
 from replog.node.own_commands import OwnCommands
 from replog.node.peer_view import PeerView
@@ -68,9 +68,9 @@ class Writes:
         """Propose, here or through the leader, until the outcome is known.
 
         Commands without a session are numbered too, since they may need a retry. Once an attempt
-        was `interrupted`, no error claims that nothing was appended. Also raises `OutcomeUnknown`
-        once so much time has passed that the session may have expired, and
-        `interrupted` if `is_withdrawn` holds when a further attempt is due.
+        was `interrupted`, no error claims that nothing was appended, so `Busy` is waited out.
+        Also raises `OutcomeUnknown` once so much time has passed that the session may have expired,
+        and `interrupted` if `is_withdrawn` holds when a further attempt is due.
         """
         ends = self._group.clock() + SESSION_MS_MAX / 2000
         try:
@@ -84,6 +84,10 @@ class Writes:
                     if self._group.clock() > ends:
                         raise
                     interrupted, numbers = error, numbers if numbers.session else error.numbers_of(future)
+                except Busy:
+                    if interrupted is None or self._group.clock() > ends:
+                        raise
+                    await asyncio.sleep(self._group.cluster.tick_ms / 1000)
                 except NotLeader:
                     forwarder = await self.forwarder()
                     if forwarder is not None:

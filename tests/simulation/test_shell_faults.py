@@ -15,6 +15,7 @@ from replog.kv import EtcdApi, commands
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
 from replog.raft.rules.membership import AddLearner
+from replog.replica.pending import Interrupted
 from replog.rpc.etcd import api_pb2 as pb
 from replog.statemachine import BytesSnapshot, StateMachine
 from replog.testing.shell import Connection, VirtualCluster, network, run
@@ -217,6 +218,33 @@ def test_the_outcome_stays_unknown_if_a_retry_is_refused(refusal):
 
             assert sorted(node.state_machine.commands) == [b"a", b"b", b"c", b"first"]
             assert [isinstance(error, OutcomeUnknown) for error in errors] == [True] * 3
+
+    run(main())
+
+
+@pytest.mark.long
+def test_a_retry_waits_while_its_own_node_leads_and_is_busy():
+    """A caller can repeat a command after `Busy`, but not after `OutcomeUnknown`."""
+    large = [b"a" * 3000, b"b" * 3000]
+
+    async def main():
+        options = {"uncommitted_bytes_max": 4096, "turn_bytes_max": 4096}
+        async with VirtualCluster(Log, cluster_options={"entry_bytes_max": 4096}, node_options=options) as cluster:
+            leader = await cluster.leader()
+            node = cluster.nodes[leader]
+            await node.propose(b"first")
+            for other in {*cluster.names} - {leader}:
+                cluster.network.link(other, leader).change(latency_seconds=0.1)
+            with cluster.machine(leader):
+                uncommitted = node.submit(large[0])
+                await asyncio.sleep(0.01)
+                with pytest.raises(Busy):
+                    await node.propose(large[1])
+                interrupted = Interrupted("leadership was lost", NO_NUMBERS, [])
+                assert await node._group.writes.propose_numbered(large[1:], NO_NUMBERS, interrupted) == large[1:]
+                await uncommitted
+
+            assert node.state_machine.commands == [b"first", *large]
 
     run(main())
 
