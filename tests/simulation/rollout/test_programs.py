@@ -19,8 +19,22 @@ async def one_by_one(service, _old, new, names):
     return new
 
 
-async def all_together(service, _old, new, names):
+async def asks_for_the_old_code(service, old, new):
+    """Wait for the nodes. They cannot continue if `new` lacks a command that was in flight."""
+
+    def is_blocked():
+        return any("Start one with code version" in (each.status().rollout or "") for each in service.nodes.values())
+
+    await until(lambda: is_blocked() or not any(each.not_ready_reason() for each in service.nodes.values()))
+    assert not is_blocked() or (old.can_cancel and not new.can_cancel)
+    return is_blocked()
+
+
+async def all_together(service, old, new, names):
     await service.deploy(new, *names)
+    if await asks_for_the_old_code(service, old, new):
+        for release in (old, new):
+            await service.roll(release, names[0])
     return new
 
 
@@ -35,7 +49,7 @@ async def while_a_member_is_down(service, _old, new, names):
 async def a_member_returns_with_the_old_code(service, old, new, names):
     await service.stop(names[-1])
     await service.deploy(new, *names[:-1])
-    await service.ready()
+    await asks_for_the_old_code(service, old, new)
     for release in (old, old, new):
         await service.roll(release, names[-1])
     return new
