@@ -156,7 +156,8 @@ async def test_memory_descriptors_threads_and_disk_use_level_off(tmp_path, monke
 
     for soak in soaks:
         soak.check_activity()
-    assert {soak.service: rising for soak in soaks if (rising := usage.still_rising(soak.samples))} == {}
+    rising = {soak.service: usage.still_rising(soak.samples, soak.rounds_by_third()) for soak in soaks}
+    assert not any(rising.values()), rising
 
 
 def half_an_hour(**growth):
@@ -177,7 +178,14 @@ def half_an_hour(**growth):
     "growth", [{}, {"memory": 2 * MIB}, {"descriptors": 2}, {"threads": 1}, {"disk": 2 * MIB}, {"backup": 2 * MIB}]
 )
 def test_the_check_tells_a_leak_from_a_filling_cache(growth):
-    assert usage.still_rising(half_an_hour(**growth)).keys() == growth.keys()
+    assert usage.still_rising(half_an_hour(**growth), [6000] * 3).keys() == growth.keys()
+
+
+def test_more_traffic_explains_only_a_larger_backup():
+    samples = half_an_hour(backup=2 * MIB, memory=2 * MIB)
+
+    assert usage.still_rising(samples, [3000, 3000, 6000]).keys() == {"memory"}
+    assert usage.still_rising(samples, [3000, 3000, 3100]).keys() == {"memory", "backup"}
 
 
 @pytest.mark.parametrize(

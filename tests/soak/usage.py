@@ -57,9 +57,14 @@ def levels(samples):
     return [Usage(*map(median, zip(*third, strict=True))) for third in thirds]
 
 
-def still_rising(samples):
-    """Return the resources that rose after the first third, in which the caches and logs fill."""
+def still_rising(samples, rounds):
+    """Return the resources that rose after the first third, in which the caches and logs fill.
+
+    `rounds` has the traffic of each third. A backup keeps the writes of a fixed time, so it may
+    grow as much as the traffic does when the machine gets faster.
+    """
     _, middle, last = levels(samples)
+    middle = middle._replace(backup=middle.backup * max(1, rounds[2] / rounds[1]))
     figures = zip(Usage._fields, middle, last, TOLERANCES, strict=True)
     return {
         name: (before, after)
