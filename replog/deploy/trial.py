@@ -20,7 +20,18 @@ _CHECK: Final = r"""
     [ -n "$1" ] && [ "$app" != kv ] && [ -e $REPLOG_DATA_DIR/hard_state ] || exit 0
     replog check "$app" --data-dir $REPLOG_DATA_DIR ${2:-}"""
 """Runs in the new image, beside the running node. The key-value store has no user code to check."""
-_PRINT_NEWEST_VERSION: Final = "from replog.cluster_version import NEWEST_VERSION; print(NEWEST_VERSION)"
+_PRINT_NEWER_VERSION: Final = """
+import os
+from replog.errors import FormatUnknown, StorageError
+from replog.filesystem import OS_FILE_SYSTEM
+from replog.storage import hard_state
+try:
+    hard_state.load(OS_FILE_SYSTEM, os.environ["REPLOG_DATA_DIR"])
+except StorageError as error:
+    if isinstance(error, FormatUnknown) and error.version > error.known:
+        print(error.version, error.known)
+"""
+"""Prints the versions of the data and the image, if the image is too old. That may have 0.18.0."""
 _LIST_BACKUPS: Final = r"""
     case ${REPLOG_BACKUP_TO:-} in *://*) ;; *) exit 0 ;; esac
     echo "$REPLOG_BACKUP_TO"
@@ -56,14 +67,13 @@ def check_release(cluster: Cluster, *, checks: bool, is_rollback: bool = False) 
 
 
 def _check_cluster_version(cluster: Cluster, node: str) -> None:
-    """Refuse an image whose replog cannot open the data. Only a running node tells its version."""
-    if (in_force := cluster.report(node).get("cluster_version")) is None:
-        return
-    printed = cluster.offline(node, "-c", _PRINT_NEWEST_VERSION, program="python3", streams=Streams.QUIET).checked()
-    if (newest := int(printed.split()[-1])) < in_force:
+    """Refuse an image whose replog cannot open the data of `node`, which need not be running."""
+    printed = cluster.offline(node, "-c", _PRINT_NEWER_VERSION, program="python3", streams=Streams.QUIET).checked()
+    if versions := re.search(r"(?m)^(\d+) (\d+)$", printed):
         raise Failure(
-            f"the cluster has version {in_force}, and the replog in that image supports only up to {newest}. To deploy"
-            f" its code, check that out with the replog that the nodes run, and run: {cluster.program} upgrade"
+            f"the data has cluster version {versions[1]}, and the replog in that image supports only up to"
+            f" {versions[2]}. That replog can only restore a backup from before its upgrade. To deploy the image's"
+            f" code with the present replog, check it out and run: {cluster.program} upgrade"
         )
 
 

@@ -182,7 +182,7 @@ class Daemon:
         rows = [{"node": node, "address": address} for node, address in members.items()]
         spare = len(voters & self.world.answering(self.history)) - len(voters) // 2 - 1
         listed = {"voters": sorted(voters), "learners": sorted(members.keys() - voters), "nodes": rows}
-        return json.dumps(listed | {"failures_tolerated": spare, "cluster_version": self.world.version})
+        return json.dumps(listed | {"failures_tolerated": spare})
 
     def list_backups(self, variables):
         location = variables.get("REPLOG_BACKUP_TO", "")
@@ -364,8 +364,9 @@ class Daemon:
                 if image == self.world.lacking and "Shop.promos" not in paths:
                     raise Failure("\n".join([*notes, *remedies.with_setting([remedies.missing("Shop.promos")], paths)]))
                 return "\n".join(notes)
-            case ["-c", script] if "NEWEST_VERSION" in script:
-                return f"{self.world.newest_versions.get(image, NEWEST_VERSION)}\n"
+            case ["-c", script] if "FormatUnknown" in script:
+                newest = self.world.newest_versions.get(image, NEWEST_VERSION)
+                return f"{self.world.version} {newest}\n" if newest < self.world.version else ""
             case ["-c", script] if "backup list" in script:
                 return self.list_backups(variables)
             case ["-euc", _, "found", member] | ["backup", "restore", _, "--initial-members", member, *_]:

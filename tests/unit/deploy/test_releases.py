@@ -6,12 +6,17 @@ import pwd
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from replog.cluster_version import NEWEST_VERSION
+from replog.deploy import trial
 from replog.deploy.host import Host
 from replog.deploy.hosts.cluster import SeveralHosts
+from replog.filesystem import OS_FILE_SYSTEM
+from replog.storage import hard_state
 from tests.unit.deploy.fake_hosts import NAMES
 
 THREE = NAMES[:3]
@@ -92,12 +97,38 @@ def test_an_image_whose_replog_cannot_open_the_data_reaches_no_node(operator, co
 
     refusal = operator.refusal(command)
 
-    assert "the cluster has version 17, and the replog in that image supports only up to 16" in refusal
+    assert "the data has cluster version 17, and the replog in that image supports only up to 16" in refusal
     assert "no node was changed" in refusal
     assert code_of(operator) == "second"
 
     operator.deploy("first, with the present replog")
     assert (code_of(operator), operator.world.outages) == ("first, with the present replog", 0)
+
+
+@pytest.mark.long
+def test_an_older_replog_is_refused_while_all_nodes_are_stopped(operator):
+    operator.deploy("second")
+    operator.world.newest_versions["first"] = 16
+    for name in THREE:
+        operator.world.hosts[name].container()["State"]["Status"] = "exited"
+
+    assert "supports only up to 16" in operator.refusal("rollback")
+
+    operator("up")
+    assert code_of(operator) == "second"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", [None, NEWEST_VERSION, NEWEST_VERSION + 1])
+def test_an_image_tells_only_of_a_version_that_it_lacks(tmp_path, version):
+    if version is not None:
+        state = hard_state.StoredHardState(cluster_id="c", node_id="node1", incarnation=1, cluster_version=version)
+        hard_state.store(OS_FILE_SYSTEM, str(tmp_path), state)
+
+    environment = os.environ | {"REPLOG_DATA_DIR": str(tmp_path)}
+    printed = subprocess.check_output([sys.executable, "-c", trial._PRINT_NEWER_VERSION], env=environment, text=True)
+
+    assert printed == (f"{version} {NEWEST_VERSION}\n" if version == NEWEST_VERSION + 1 else "")
 
 
 @pytest.mark.long
