@@ -134,9 +134,10 @@ def test_an_image_tells_only_of_a_version_that_it_lacks(tmp_path, version):
 @pytest.mark.long
 def test_an_older_replog_returns_while_the_cluster_version_is_held(operator):
     operator.world.version = operator.world.newest_versions["first"] = 16
+    Host().append("replog.env", "REPLOG_CLUSTER_VERSION_MAX=16\n")
     operator.deploy("second")
 
-    operator("rollback")
+    assert "REPLOG_CLUSTER_VERSION_MAX" not in operator("rollback")  # as a change to revert
 
     assert code_of(operator) == "first"
 
