@@ -72,7 +72,7 @@ def _differences(cluster: Cluster, files: Files) -> list[str]:
     found = [name for name, text in own.compose.items() if files.compose.get(name) != text]
     for file, text in files.settings.items():
         written, released = env_file.parse(own.settings.get(file, "")), env_file.parse(text)
-        # Whoever reverts a limit on the cluster version loses the way back with the next upgrade.
+        # An added version limit must stay, or the next upgrade prevents a rollback of replog.
         compared = {*written} - {"REPLOG_CLUSTER_VERSION_MAX"} | {*released}
         if names := sorted(name for name in compared if written.get(name) != released.get(name)):
             found.append(f"{file} in {', '.join(names)}")

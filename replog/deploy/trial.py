@@ -31,7 +31,10 @@ except StorageError as error:
     if isinstance(error, FormatUnknown) and error.version > error.known:
         print(error.version, error.known)
 """
-"""Prints the versions of the data and the image, if the image is too old. That may have 0.18.0."""
+"""Prints the data's cluster version and the image's newest one, if the data's is higher.
+
+It runs in the image to deploy, so it may use only names that replog 0.18.0 has too.
+"""
 _LIST_BACKUPS: Final = r"""
     case ${REPLOG_BACKUP_TO:-} in *://*) ;; *) exit 0 ;; esac
     echo "$REPLOG_BACKUP_TO"
